@@ -18,7 +18,7 @@ from bench.chain import servers
 from bench.demo import addresses, cluster, story
 from coordinator.artifacts import store
 from coordinator.cli.output import printing
-from coordinator.host import settings
+from tiercast.common import settings
 
 HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.94.1")
 BRANCH = (

@@ -22,13 +22,14 @@ import msgspec
 
 from bench import chain_document, measures, showing
 from bench.propagation import cpu_load, workload
-from coordinator import errors, names, role
+from coordinator import names, role
 from coordinator.cli.output import document_text, printing
 from coordinator.config import expansion, model, validation
 from coordinator.config.changes import diff, excerpt, transition
 from coordinator.config.migration import kinds, steps
 from coordinator.config.reading import document as document_reading
 from coordinator.host import role_types
+from tiercast import errors
 
 SITE_SERVERS = 100
 MOVED = 50

@@ -16,7 +16,8 @@ import msgspec
 from bench import report, showing
 from bench.propagation import command, programs, roster, run, tiercast_system, workload
 from bench.propagation.report import results
-from coordinator import errors, limits
+from tiercast import errors
+from tiercast.common import limits
 
 T = TypeVar("T")
 NONE = "none"

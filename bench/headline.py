@@ -22,8 +22,8 @@ from bench.chain import table as chain_table
 from bench.kv import python_client
 from bench.lines import run as lines_run
 from bench.propagation.report import results
-from coordinator import errors
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _VERSION = re.compile(r"\d+\.\d+\.\d+")

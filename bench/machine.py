@@ -12,7 +12,7 @@ import msgspec
 
 from bench.peers import jars
 from coordinator.cli.output import printing
-from coordinator.host import clock
+from tiercast.common import clock
 
 SYNCS = 20
 VERSIONS = {

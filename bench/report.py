@@ -12,8 +12,8 @@ from bench import markdown, measures, saved
 from bench.peers import systems
 from bench.propagation import tiercast_system
 from bench.propagation.report import floors, growth_series, html_page, png_plots, results
-from coordinator import errors
 from coordinator.cli.output import printing
+from tiercast import errors
 
 LACKS: Mapping[str, str] = {
     system.name: system.lacks for system in (tiercast_system.Tiercast(), *systems.PEERS.values())

@@ -8,8 +8,8 @@ import msgspec
 
 from bench import machine, measures
 from bench.propagation.report import results
-from coordinator import errors
-from coordinator.support import decoding, redaction
+from tiercast import errors
+from tiercast.common import decoding, redaction
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,7 +17,6 @@ import msgspec
 from bench import chain_document, measures, showing
 from bench.propagation import cpu_load, drivers, roster
 from coordinator import names
-from coordinator.apitypes import base, secrets
 from coordinator.cli.output import printing
 from coordinator.config import secret_references
 from coordinator.host import disk, role_types
@@ -30,6 +29,7 @@ from coordinator.propagation.protocol import join_messages, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.store.backends.raft import store as raft
 from coordinator.trust import authority, certificates, secret_transfer, secret_values, tokens
+from tiercast.api import base, secrets
 
 NAME = "db/shop"
 MOST_SERVERS = 9990  # the head office is one of the 1,000 sites that a document may have

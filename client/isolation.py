@@ -1,7 +1,7 @@
 """Takes the place of the full package's `tiercast/isolation.py` in the distribution `tiercast-client`.
 
 That distribution has its own copy of the shared modules, so the name `coordinator` is free for the program. However,
-the distribution may have been installed over the full package, whose programs catch `coordinator.errors.ConflictError`.
+the distribution may have been installed over the full package, whose programs catch `tiercast.errors.ConflictError`.
 """
 
 import importlib
@@ -22,4 +22,4 @@ def install() -> None:
     except ValueError:  # the program has put a module without a specification into `sys.modules`
         return
     if spec is not None and pathlib.Path(spec.origin or "").parent == theirs.parent:
-        sys.modules["tiercast._coordinator.errors"] = importlib.import_module("coordinator.errors")
+        sys.modules["tiercast._coordinator.errors"] = importlib.import_module("tiercast.errors")

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 Path = tuple[str | int, ...]
 

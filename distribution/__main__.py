@@ -11,9 +11,9 @@ import click
 
 from coordinator import program
 from coordinator.artifacts import release
-from coordinator.support import units
 from distribution import archive, build, client_wheel, interpreter, manual, wheels
 from nodeagent.installer import install
+from tiercast.common import units
 
 CHECKOUT = build.CHECKOUT
 

@@ -21,13 +21,15 @@ import anyio
 import anyio.from_thread
 import msgspec
 
-from coordinator import effects, limits, names, role
-from coordinator.config import findings, initial_document, model, validation
-from coordinator.host import clock, process_tree, role_types, settings
+from coordinator import effects, names, role
+from coordinator.config import initial_document, model, validation
+from coordinator.host import process_tree, role_types
 from coordinator.propagation.protocol import messages
 from coordinator.trust import secret_values
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.supervision import launcher, memory_directory, secret_cache
+from tiercast.api import findings
+from tiercast.common import clock, limits, settings
 
 ADDRESS = "127.0.0.1"
 PORT_S = 5.0

@@ -77,17 +77,17 @@ SLOW = tuple(
 ON_REAL_CLOCK = ("contracts", "security", "integration")
 """The suites in which a stall of a busy machine could trigger a timeout of the product."""
 LONG_TIMEOUTS_S = {
-    "dials": {"coordinator.limits.DIAL_TIMEOUT_S": 60.0},
+    "dials": {"tiercast.common.limits.DIAL_TIMEOUT_S": 60.0},
     "store": {
         "coordinator.store.backends.etcd.gateway.CALL_S": 60.0,
         "coordinator.store.backends.etcd.gateway.TURN_S": 60.0,
         "coordinator.store.backends.raft.client_calls.QUORUM_S": 60.0,
         "coordinator.store.backends.raft.client_calls.UNKNOWN_OUTCOME_S": 60.0,
     },
-    "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "coordinator.limits.LEASE_TTL_S": 600.0},
+    "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "tiercast.common.limits.LEASE_TTL_S": 600.0},
     # After these timeouts, the Python client would leave its direct connection for HTTPS.
     "client": {"tiercast.direct.CONNECT_S": 10.0, "tiercast.direct_connection.PING_S": 60.0},
-    "calls": {"coordinator.client.time_limits.FIRST_ATTEMPT_S": 60.0, "coordinator.client.time_limits.LEAVE_S": 60.0},
+    "calls": {"tiercast.connection.time_limits.FIRST_ATTEMPT_S": 60.0, "tiercast.connection.time_limits.LEAVE_S": 60.0},
 }
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1

@@ -17,11 +17,6 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from coordinator.apitypes import base, kv
-from coordinator.client import api_client, local_socket, taking
-from coordinator.client.portable import agent
-from coordinator.host import contexts
-from coordinator.support import service_messages
 from tiercast import (
     aio_closable,
     client,
@@ -36,6 +31,9 @@ from tiercast import (
     transport,
     watches,
 )
+from tiercast.api import base, kv, service_messages
+from tiercast.connection import api_client, contexts, local_socket, taking
+from tiercast.connection.portable import agent
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

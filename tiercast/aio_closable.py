@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncGenerator
 from typing import Any, Self, TypeVar
 
-from coordinator.client.portable import closable, runtimes
+from tiercast.connection.portable import closable, runtimes
 
 _T = TypeVar("_T")
 

@@ -4,11 +4,10 @@ import contextlib
 import os
 from collections.abc import Callable, Generator, Sequence
 
-from coordinator.apitypes import base, kv
-from coordinator.client import known_addresses, selection
-from coordinator.client.portable import closable, runtimes
-from coordinator.support import service_messages
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
+from tiercast.api import base, kv, service_messages
+from tiercast.connection import known_addresses, selection
+from tiercast.connection.portable import closable, runtimes
 
 Changes = operations.Changes
 

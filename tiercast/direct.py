@@ -16,13 +16,11 @@ import weakref
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from coordinator import errors
-from coordinator.apitypes import frames, kv
-from coordinator.client import api_client, connections, https, key_requests, proxy
-from coordinator.client.portable import ownership, runtimes
-from coordinator.host import contexts
-from coordinator.support import backoff
-from tiercast import direct_connection
+from tiercast import direct_connection, errors
+from tiercast.api import frames, kv
+from tiercast.common import backoff
+from tiercast.connection import api_client, connections, contexts, https, key_requests, proxy
+from tiercast.connection.portable import ownership, runtimes
 
 CONNECT_S = 2.0  # for each step of opening a connection
 DISCOVERY_S = 15.0

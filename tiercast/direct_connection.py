@@ -21,11 +21,10 @@ import time
 from collections.abc import Callable
 from typing import TypeVarTuple
 
-from coordinator import errors
-from coordinator.apitypes import frames
-from coordinator.client import connections
-from coordinator.client.portable import ownership, runtimes
-from tiercast import direct_requests
+from tiercast import direct_requests, errors
+from tiercast.api import frames
+from tiercast.connection import connections
+from tiercast.connection.portable import ownership, runtimes
 
 CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
 PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen

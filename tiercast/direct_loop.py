@@ -10,8 +10,8 @@ import math
 import ssl
 import time
 
-from coordinator.client.portable import ownership
 from tiercast import direct_connection
+from tiercast.connection.portable import ownership
 
 COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
 TIMER_S = 2 * direct_connection.CHECK_S  # a wait gets its timer only this long before its end, so most need none

@@ -8,9 +8,9 @@ import re
 
 import msgspec
 
-from coordinator import limits
-from coordinator.apitypes import base, frames, kv
-from coordinator.client import api_client, key_requests
+from tiercast.api import base, frames, kv
+from tiercast.common import limits
+from tiercast.connection import api_client, key_requests
 
 _NUMBERS = range(10**15)  # that a query may contain
 _KEY_CHARACTERS = 1024  # a longer key is invalid, and may not fit into a URL

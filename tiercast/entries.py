@@ -14,11 +14,10 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.client import key_requests, taking
-from coordinator.client.portable import runtimes
-from tiercast import leases, transactions, transport
+from tiercast import errors, leases, transactions, transport
+from tiercast.api import kv
+from tiercast.connection import key_requests, taking
+from tiercast.connection.portable import runtimes
 
 LAST_REMOVAL_S = 5.0  # how long an interrupted consumer tries to remove the entry that it has finished
 _CANNOT_AWAIT = "the blocking client cannot wait for an asynchronous handler; no entry was removed for it"

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator.apitypes import kv
+from tiercast.api import kv
 
 _Listing = TypeVar("_Listing", kv.Ranged, kv.Response, kv.LocalKeys)
 _Batch = TypeVar("_Batch", kv.Watched, kv.LocalChanges)

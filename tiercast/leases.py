@@ -18,12 +18,11 @@ from typing import Self
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import frames, kv
-from coordinator.client import key_requests, polling, time_limits
-from coordinator.client.portable import ownership, runtimes
-from coordinator.support import backoff
-from tiercast import direct_requests, transactions, transport
+from tiercast import direct_requests, errors, transactions, transport
+from tiercast.api import frames, kv
+from tiercast.common import backoff
+from tiercast.connection import key_requests, polling, time_limits
+from tiercast.connection.portable import ownership, runtimes
 
 RENEWALS = 3  # per time to live, at least
 FAILOVER_S = 15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve

@@ -8,11 +8,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator.apitypes import kv
-from coordinator.client import local_socket
-from coordinator.client.portable import agent, closable, runtimes
-from coordinator.support import service_messages
 from tiercast import items, transactions
+from tiercast.api import kv, service_messages
+from tiercast.connection import local_socket
+from tiercast.connection.portable import agent, closable, runtimes
 
 
 class Local:

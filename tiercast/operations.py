@@ -9,12 +9,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
-from coordinator.client import api_client, key_requests, service_requests, time_limits
-from coordinator.client.portable import runtimes
-from coordinator.support import decoding, service_messages, wording
-from tiercast import direct_requests, items, sessions, transactions, transport
+from tiercast import direct_requests, errors, items, sessions, transactions, transport
+from tiercast.api import base, kv, service_messages
+from tiercast.common import decoding, limits, wording
+from tiercast.connection import api_client, key_requests, service_requests, time_limits
+from tiercast.connection.portable import runtimes
 
 _ALL_STEPS = -1
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from coordinator.apitypes import base
+from tiercast.api import base
 
 
 class Outcome(msgspec.Struct, frozen=True):

@@ -9,11 +9,10 @@ from typing import Self
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import kv, unsupported
-from coordinator.client import api_client, key_requests
-from coordinator.client.portable import runtimes
-from tiercast import leases, transactions, transport
+from tiercast import errors, leases, transactions, transport
+from tiercast.api import kv, unsupported
+from tiercast.connection import api_client, key_requests
+from tiercast.connection.portable import runtimes
 
 RETRY_S = 1.0
 _LOG = logging.getLogger("tiercast")

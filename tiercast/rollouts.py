@@ -5,11 +5,10 @@ report the same outcome.
 import time
 from collections.abc import Callable
 
-from coordinator import errors
-from coordinator.apitypes import base, stages
-from coordinator.client import api_client, migration_text, polling, time_limits, waiting
-from coordinator.host import clock, contexts
-from tiercast import outcome, transport
+from tiercast import errors, outcome, transport
+from tiercast.api import base, stages
+from tiercast.common import clock
+from tiercast.connection import api_client, contexts, migration_text, polling, time_limits, waiting
 
 _LEAST_S = 1.0  # enough for one request, even with a timeout of 0
 _SEVERITIES = {"converged": 0, "reached": 1, "superseded": 2, "running": 3, "paused": 4}

@@ -9,7 +9,7 @@ import secrets
 from types import TracebackType
 from typing import Self
 
-from coordinator import errors
+from tiercast import errors
 
 _DEFINITE = (
     errors.NotFoundError,

@@ -1,8 +1,9 @@
 """The types and errors that the client shares with the rest of Tiercast."""
 
-from coordinator.apitypes.kv import Event, HistoryEntry, Item, LocalWrite
-from coordinator.client.portable.closable import Watch
-from coordinator.errors import (
+from tiercast.api.kv import Event, HistoryEntry, Item, LocalWrite
+from tiercast.api.service_messages import Service
+from tiercast.connection.portable.closable import Watch
+from tiercast.errors import (
     ConflictError,
     NoCoordinatorError,
     NoSpaceError,
@@ -16,7 +17,6 @@ from coordinator.errors import (
     UnreachableError,
     UsageError,
 )
-from coordinator.support.service_messages import Service
 
 __all__ = [
     "ConflictError", "Event", "Item", "LocalWrite", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",

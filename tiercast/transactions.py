@@ -6,9 +6,10 @@ from typing import Literal, get_args
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
-from coordinator.client import key_requests
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits
+from tiercast.connection import key_requests
 
 _Target = Literal["version", "create", "mod", "lease", "value"]
 _Relation = Literal["=", "!=", "<", ">"]

@@ -11,12 +11,10 @@ from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, frames
-from coordinator.client import api_client, connections, https
-from coordinator.client.portable import runtimes
-from coordinator.host import contexts
-from tiercast import direct, direct_requests, sessions
+from tiercast import direct, direct_requests, errors, sessions
+from tiercast.api import base, frames
+from tiercast.connection import api_client, connections, contexts, https
+from tiercast.connection.portable import runtimes
 
 PAUSE_S = 0.25
 SILENT_S = 5  # a server's machine counts as down after this much silence; a brief packet loss ends sooner

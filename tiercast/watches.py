@@ -4,10 +4,9 @@ import math
 import time
 from collections.abc import Callable
 
-from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.client import api_client, key_requests
-from tiercast import direct, direct_connection, direct_requests, items, operations, transactions, transport
+from tiercast import direct, direct_connection, direct_requests, errors, items, operations, transactions, transport
+from tiercast.api import kv
+from tiercast.connection import api_client, key_requests
 
 RESUME_S = 120.0  # the coordinator counts the streams of a broken connection for up to 85 s
 RESUME_PAUSE_S = 2.0  # so that thousands of refused watches stay below the token's rate limit

@@ -18,7 +18,7 @@ import click
 from bench import measures, showing
 from bench.api import stand
 from bench.propagation import cpu_load
-from coordinator import errors
+from tiercast import errors
 
 POLLS_PER_SECOND = 4
 """How many times per second the coordinator inspects the system's state for new events."""

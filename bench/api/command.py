@@ -19,8 +19,8 @@ import msgspec
 from bench import measures, showing
 from bench.api import stand
 from bench.propagation import cpu_load
-from coordinator.apitypes import base, views
 from coordinator.cli.output import document_text
+from tiercast.api import base, views
 
 CFG = "/api/admin/v1/cfg"
 YAML = {"Content-Type": "application/yaml"}

@@ -15,13 +15,12 @@ import msgspec
 
 from bench.api import stand
 from coordinator import names
-from coordinator.apitypes import base
-from coordinator.apitypes import jobs as api
 from coordinator.cli.output import printing
 from coordinator.config import model, references
 from coordinator.mic.request import server_requests
 from coordinator.propagation import operations
-from coordinator.support import job_messages
+from tiercast.api import base, job_messages
+from tiercast.api import jobs as api
 
 SERVERS_PER_SITE = 10
 ROUND_TRIP_S = 0.05

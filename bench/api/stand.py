@@ -12,17 +12,18 @@ import aiohttp
 import anyio
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.api.http import server
-from coordinator.apitypes import base
 from coordinator.config import model
-from coordinator.host import clock, metrics, role_types
+from coordinator.host import metrics, role_types
 from coordinator.mic import service, startup
 from coordinator.mic.request import context
 from coordinator.mic.state import bootstrap, high_water_mark
 from coordinator.propagation.protocol import messages
 from coordinator.store.backends import memory
 from coordinator.trust import authority, tokens
+from tiercast.api import base
+from tiercast.common import clock, limits
 
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()
 C1 = names.ServerName("c1")

@@ -10,8 +10,8 @@ import click
 
 from bench import measures, showing
 from bench.artifacts import branch, live, sizes
-from coordinator import errors
 from coordinator.cli.output import printing
+from tiercast import errors
 
 _PATH = click.Path(path_type=pathlib.Path, exists=True)
 

@@ -11,8 +11,8 @@ import tempfile
 from collections.abc import Iterator
 
 from bench import measures
-from coordinator import errors
 from coordinator.artifacts import archives, content, manifest, pack, sources
+from tiercast import errors
 
 WHEELS = (
     ("Django", "5.1.4", "5.1.5"),

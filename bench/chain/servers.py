@@ -9,10 +9,10 @@ from collections.abc import Callable
 from bench import footprint
 from bench.chain import counters, document
 from bench.demo import addresses, cleanup, cluster, observe, story
-from coordinator import limits
-from coordinator.host import clock, procfs, settings
+from coordinator.host import procfs
 from coordinator.runtime import server_state
 from nodeagent.supervision import fork_client
+from tiercast.common import clock, limits, settings
 
 TIERS = {
     "office": document.HEAD_OFFICE,

@@ -7,8 +7,9 @@ import subprocess
 from collections.abc import Iterator
 
 from bench.demo import observe
-from coordinator import errors
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast import errors
+from tiercast.common import redaction
 
 
 def enter_private_network() -> None:

@@ -5,7 +5,7 @@ import pathlib
 import msgspec
 
 from bench.demo import examples
-from coordinator import limits
+from tiercast.common import limits
 
 
 class ServerAddress(msgspec.Struct, frozen=True):

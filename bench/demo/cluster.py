@@ -19,10 +19,10 @@ from typing import Self
 import msgspec
 
 from bench.demo import addresses, cleanup, observe
-from coordinator import errors
 from coordinator.artifacts import store
-from coordinator.host import contexts
 from nodeagent.installer import launcher
+from tiercast import errors
+from tiercast.connection import contexts
 
 COMMAND_S = 120.0
 _LOUD = (b'"level":"warning"', b'"level":"error"', b"Traceback", b"error: ")

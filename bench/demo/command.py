@@ -64,7 +64,7 @@ def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
 def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
     """Run the demo and return its final summary line, or an empty string if a check failed."""
     from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
-    from coordinator.support import redaction  # noqa: PLC0415
+    from tiercast.common import redaction  # noqa: PLC0415
 
     console.print_line(
         f"starting two sites of three servers on this machine, in {world.root} (store: {engine.title(kind)})"
@@ -100,7 +100,7 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
     not start.
     """
     from bench.demo import chain, observe, story  # noqa: PLC0415 as above
-    from coordinator.support import redaction  # noqa: PLC0415
+    from tiercast.common import redaction  # noqa: PLC0415
 
     console.print_line(f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}")
     try:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors
+from tiercast import errors
 
 
 class Edit(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ import shutil
 
 from bench.demo import cluster as demo_cluster
 from bench.demo import observe
-from coordinator import errors
+from tiercast import errors
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
 PREFIX = "/demo"

@@ -5,8 +5,8 @@ import pathlib
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.config import findings
+from tiercast import errors
+from tiercast.api import findings
 
 SUFFIXES = (".py", ".yaml", ".json")
 _HERE = pathlib.Path(__file__).resolve().parent

@@ -3,7 +3,7 @@
 import re
 
 from bench.demo import addresses, documents, engine, observe, story
-from coordinator import limits
+from tiercast.common import limits
 
 STARTS = 5
 CHANGES = 5

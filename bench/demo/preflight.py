@@ -5,8 +5,8 @@ import socket
 
 from bench.artifacts import shop
 from bench.demo import addresses, documents, engine, observe, release
-from coordinator import errors, limits
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 
 def check(kind: engine.Kind = engine.Kind.RAFT) -> None:

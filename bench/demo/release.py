@@ -4,7 +4,7 @@ import json
 
 from bench.artifacts import releases, shop
 from bench.demo import addresses, documents, observe, story
-from coordinator.support import units
+from tiercast.common import units
 
 DATA_BYTES = 2_000_000
 SERVERS = ("n2", "n3")

@@ -7,7 +7,7 @@ from typing import Any
 
 from bench.demo import addresses, cleanup, documents, engine, observe, role_changes, story
 from bench.demo.observe import UnseenError
-from coordinator import limits
+from tiercast.common import limits
 
 OTHERS = [name for name in addresses.PLACES if name != addresses.FIRST.name]
 NORTH = [server.name for server in addresses.of_site(story.NORTH)]

@@ -20,9 +20,9 @@ from bench import machine, measures, showing
 from bench.kv import fan_out, load, local, python_client, render, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
-from coordinator import errors
 from coordinator.cli.output import printing
 from coordinator.host import event_loop
+from tiercast import errors
 
 HEAD = ("SYSTEM AND CASE", "FIGURE", "VALUE", "A SECOND", "MACHINE")
 SYSTEMS = ("https", "etcd-api", "etcd")

@@ -20,8 +20,8 @@ from bench import measures
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import etcd_client, load, systems
 from bench.store import etcd, ours
-from coordinator import limits
 from coordinator.host import procfs
+from tiercast.common import limits
 
 EVERY_S = 0.05
 PUT_S = 0.5  # the timeout of each put

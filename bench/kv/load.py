@@ -15,7 +15,7 @@ from bench import measures
 from bench.demo import observe
 from bench.kv import systems
 from bench.propagation import cpu_load
-from coordinator import limits
+from tiercast.common import limits
 
 VALUE = b"v" * 100
 CLIENTS = (1, 64)

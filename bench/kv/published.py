@@ -20,14 +20,16 @@ import tiercast
 from bench import measures
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import fan_out, load, systems
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import credentials
 from coordinator.hop.keys import connection
-from coordinator.host import clock, contexts, disk
+from coordinator.host import disk
 from coordinator.propagation.keys import messages, receiver
 from coordinator.propagation.protocol import objects
 from coordinator.trust import authority, signing
 from tiercast import aio
+from tiercast.common import clock, limits
+from tiercast.connection import contexts
 
 KEY = "flag"
 BURST_PER_S = 300

@@ -22,9 +22,9 @@ from bench.demo import cleanup, cluster
 from bench.kv import load, python_program, systems
 from bench.propagation import programs
 from bench.store import etcd
-from coordinator import errors
-from coordinator.host import contexts
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
+from tiercast.connection import contexts
 
 OURS, FASTEST = "tiercast", "etcd-sdk-python"
 MODULES = {OURS: "tiercast", "etcd3": "etcd3", FASTEST: "pyetcd", "aetcd": "aetcd"}

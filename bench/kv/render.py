@@ -20,10 +20,9 @@ from bench.demo import cleanup, cluster, observe
 from bench.kv import load, systems
 from bench.store import etcd
 from bench.store.ours import HOST
-from coordinator import errors
 from coordinator.cli.commands.keys.render import schedule
-from coordinator.host import contexts
-from tiercast import aio
+from tiercast import aio, errors
+from tiercast.connection import contexts
 
 REMOTE, LOCAL, BASELINE = "kv render", "kv render --local", "etcdctl watch"
 RELOAD_S = 30.0

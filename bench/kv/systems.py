@@ -19,10 +19,11 @@ import msgspec
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.store import etcd
 from bench.store.ours import HOST
-from coordinator import errors
-from coordinator.host import contexts, durations
 from coordinator.store import commands
 from coordinator.trust import tls
+from tiercast import errors
+from tiercast.common import durations
+from tiercast.connection import contexts
 
 if TYPE_CHECKING:
     from bench.kv import etcd_client

@@ -12,9 +12,10 @@ from bench.lines import emulator, model, run
 from bench.peers import systems
 from bench.propagation import command, workload
 from bench.propagation import run as propagation_run
-from coordinator import errors, limits
 from coordinator.cli.output import printing
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors
-from coordinator.support import units
+from tiercast import errors
+from tiercast.common import units
 
 QUEUE_BYTES = 64 * 1024  # the buffer of a modem, which holds two seconds of traffic at 256 kbit/s
 FORM = "a round-trip time with an optional bandwidth and loss, such as 80ms or 600ms,256kbit,1%"

@@ -22,9 +22,9 @@ from bench import measures, showing
 from bench.lines import model
 from bench.propagation import cpu_load, programs, roster, running_system, tiercast_system, workload
 from bench.propagation.report import results
-from coordinator import limits
 from coordinator.config import site_heartbeat
 from coordinator.propagation.parent import metered_sites
+from tiercast.common import limits
 
 CHANGE, RECONNECT, IDLE = "change", "reconnect", "idle"
 PARTS = (CHANGE, RECONNECT, IDLE)

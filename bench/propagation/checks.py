@@ -6,7 +6,7 @@ import resource
 
 import msgspec
 
-from coordinator import errors
+from tiercast import errors
 
 SPARE_DESCRIPTORS = 256
 AGENT_BYTES = 120 * 1024  # both ends of a connection with its state machine

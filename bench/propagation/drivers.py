@@ -7,8 +7,8 @@ from collections.abc import Callable
 from bench.propagation import plain, roster
 from coordinator import names
 from coordinator.hop import credentials, driver, ledger, link
-from coordinator.host import clock as clocks
 from coordinator.trust import authority
+from tiercast.common import clock as clocks
 
 CLOCK = clocks.SystemClock()
 RANDOM = clocks.SystemRandom()

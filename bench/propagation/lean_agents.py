@@ -17,13 +17,15 @@ from typing import cast
 import msgspec
 
 from bench.propagation import drivers, plain, program, receipts, roster
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import credentials, link, tls_transport
 from coordinator.propagation.parent import missing_objects
 from coordinator.propagation.protocol import messages, objects, split_acks, wire
 from coordinator.propagation.transfer import encoding, prefix_digest
 from coordinator.support import tcp
 from coordinator.trust import authority, signing
+from tiercast import errors
+from tiercast.common import limits
 
 RETRY_S = 0.2
 JOINED_S = 100.0

@@ -12,7 +12,7 @@ import anyio
 import msgspec
 
 from bench.propagation import drivers, program, roster
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import expansion, model
 from coordinator.config.changes import change_summary
 from coordinator.hop import driver
@@ -26,6 +26,7 @@ from coordinator.propagation import convergence, master, mirror, signed_revision
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands
 from coordinator.store.backends.raft import store as raft
+from tiercast import errors
 
 CONVERGED_S = 60.0
 RESTED_S = 10.0

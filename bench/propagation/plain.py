@@ -10,11 +10,12 @@ import ipaddress
 import socket
 from typing import cast
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import driver, link, serve
 from coordinator.propagation.protocol import events
-from coordinator.support import redaction
 from coordinator.trust import peers
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 ID_BYTES = 32
 _CLUSTER = names.ClusterId("bench")

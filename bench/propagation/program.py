@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors
 from coordinator.host import event_loop, logs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 PROFILE = "TIERCAST_BENCH_PROFILE"
 """The environment variable that names a directory into which every child process writes its profile when it

@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from bench.propagation import program
-from coordinator import errors
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 END_S = 5.0
 ANSWER_S = 120.0

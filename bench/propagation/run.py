@@ -15,7 +15,7 @@ import msgspec
 
 from bench.propagation import cpu_load, programs, running_system, tiercast_system, workload
 from bench.propagation.report import results
-from coordinator import errors
+from tiercast import errors
 
 WARM_UP = 2
 PAUSE_S = 0.1  # between revisions, so that late work of one does not count for the next

@@ -20,8 +20,8 @@ import msgspec
 
 from bench.peers import client_group
 from bench.store import etcd, group, ours, service
-from coordinator import errors
 from coordinator.store import commands
+from tiercast import errors
 
 WRITERS = 4
 MEMBERS = 3

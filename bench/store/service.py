@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends import raft
+from tiercast import errors
 
 _HEAD = struct.Struct("<I")
 
@@ -60,7 +60,7 @@ Request = Commit | Get | Scan | Open | StatusQuery | Break
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """The response to any request. If the request failed, `code` is the error code from `coordinator.errors`."""
+    """The response to any request. If the request failed, `code` is the error code from `tiercast.errors`."""
 
     number: int
     code: str = ""

@@ -23,7 +23,7 @@ from coordinator.mic.state import holds
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
 from coordinator.propagation.protocol import objects
-from coordinator.support import wording
+from tiercast.common import wording
 
 # --- policies ---------------------------------------------------------------------------------------------------------
 

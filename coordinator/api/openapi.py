@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator.api.requests import selectors
 from coordinator.api.responses import problems, statuses
-from coordinator.apitypes import base, routes
+from tiercast.api import base, routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
@@ -166,7 +166,7 @@ def _public_name(name: str) -> str:
     """Return the name that a schema has in the OpenAPI document.
 
     If two classes share a name, msgspec prefixes each with its module path. This function shortens such a name: for
-    example, `coordinator.apitypes.kv.Done` becomes `KvDone`.
+    example, `tiercast.api.kv.Done` becomes `KvDone`.
     """
     *modules, class_name = name.split(".")
     return "".join(word.title() for word in modules[-1].split("_")) + class_name if modules else class_name

@@ -1,1 +1,1 @@
-"""Defines the API's requests and responses, which the HTTP server, the command line and the coordinator share."""
+"""Derives values from the types of `tiercast.api` with the help of modules that only the server has."""

@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator.apitypes import base, people, prepare, sparse
 from coordinator.store import commands
+from tiercast.api import base, people, prepare, sparse
 
 FIRST_FIELDS: Mapping[type[msgspec.Struct], int] = {
     base.Apply: 7,

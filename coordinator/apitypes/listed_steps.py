@@ -4,10 +4,10 @@ that CLI commands can start without importing the migration planner.
 
 import msgspec
 
-from coordinator import limits
-from coordinator.apitypes import steps as apitypes_steps
 from coordinator.config.changes import excerpt
 from coordinator.config.migration import rendering, steps
+from tiercast.api import steps as apitypes_steps
+from tiercast.common import limits
 
 NAMED = 50
 """The maximum number of servers that one step lists by name."""

@@ -20,10 +20,11 @@ from typing import IO, Any
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.artifacts import decompression, manifest, sources
 from coordinator.artifacts.manifest import Entry, Kind
-from coordinator.support import units, zstd
+from coordinator.support import zstd
+from tiercast import errors
+from tiercast.common import limits, units
 
 _READ_BYTES = 1024 * 1024
 _TAR_HEADER_BYTES = 2 * 1024 * 1024  # tarfile holds the extended headers of a member in memory

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import manifest, pack, release, sources, store
 from coordinator.artifacts.manifest import Entry, Kind
 from coordinator.support import syscalls
+from tiercast import errors
 
 _INODE_BYTES = 4096  # what a file or folder occupies at least on common file systems
 _WRITE_BITS = 0o222

@@ -9,9 +9,9 @@ Invariant: an artifact that cannot be packed contributes nothing to the series, 
 import pathlib
 from collections.abc import Iterable
 
-from coordinator import errors
 from coordinator.artifacts import content, pack, retention, sources, store
 from coordinator.artifacts.manifest import Entry, Kind
+from tiercast import errors
 
 
 def write(artifacts: store.Store, series: Iterable[tuple[str, str]], folder: pathlib.Path) -> None:

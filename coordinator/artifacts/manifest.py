@@ -11,8 +11,8 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.support import units
+from tiercast import errors
+from tiercast.common import limits, units
 
 FOLDER_MODE, FILE_MODE, LINK_MODE = 0o755, 0o644, 0o777
 PERMISSIONS = 0o777

@@ -22,10 +22,11 @@ from typing import IO, Annotated, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.artifacts import manifest, messages, sources
 from coordinator.artifacts.manifest import Entry, Kind
 from coordinator.support import zstd
+from tiercast import errors
+from tiercast.common import limits
 
 MAGIC = b"tiercast-pack/1\n"
 ID_BYTES = 32

@@ -13,8 +13,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import manifest, sources
+from tiercast import errors
 
 INDEX: Final = "release.json"
 FAMILY: Final = "tiercast-release"

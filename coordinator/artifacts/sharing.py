@@ -13,9 +13,9 @@ import os
 import pathlib
 from collections.abc import Iterator
 
-from coordinator import errors
 from coordinator.artifacts import content, sources, store
 from coordinator.artifacts.manifest import Entry, Kind
+from tiercast import errors
 
 _NOT_LINKABLE = frozenset({errno.EMLINK, errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV})
 

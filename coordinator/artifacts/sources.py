@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import manifest
 from coordinator.artifacts.manifest import Entry, Kind
+from tiercast import errors
 
 Progress = Callable[[int, int], None]
 """A progress callback, which receives the number of bytes processed so far and the total number of bytes."""

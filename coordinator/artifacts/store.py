@@ -22,8 +22,8 @@ import tempfile
 
 import msgspec
 
-from coordinator import errors
-from coordinator.support import units
+from tiercast import errors
+from tiercast.common import units
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 FILES, MANIFEST, NAME, VERIFIED, UNVERIFIED = "files", "manifest", "name", "verified", "unverified"

@@ -17,7 +17,7 @@ import math
 import msgspec
 
 from coordinator.artifacts import messages
-from coordinator.support import backoff
+from tiercast.common import backoff
 
 QUEUE_S = 0.4
 WINDOW_MIN_BYTES, WINDOW_MAX_BYTES = 8 * 1024, 4 * 1024 * 1024

@@ -13,9 +13,10 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import content, increments, pack, release, sharing, store
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast import errors
+from tiercast.common import redaction
 
 NICENESS = 10
 _ERRORS = (

@@ -3,9 +3,9 @@
 import contextlib
 from collections.abc import Iterator
 
-from coordinator import errors
-from coordinator.apitypes import unsupported
-from coordinator.client import api_client
+from tiercast import errors
+from tiercast.api import unsupported
+from tiercast.connection import api_client
 
 
 @contextlib.contextmanager

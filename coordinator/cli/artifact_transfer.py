@@ -8,13 +8,13 @@ import urllib.parse
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts
 from coordinator.artifacts import manifest, pack, sources
 from coordinator.cli import session
-from coordinator.client import api_client
 from coordinator.host import transfer_rate
-from coordinator.support import backoff, units
+from tiercast import errors
+from tiercast.api import artifacts
+from tiercast.common import backoff, units
+from tiercast.connection import api_client
 
 PATH = f"{api_client.ADMIN}/artifacts"
 PART_MIN_BYTES = 32 * 1024

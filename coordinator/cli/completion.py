@@ -12,13 +12,12 @@ from collections.abc import Callable, Iterable
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts as artifact_types
-from coordinator.apitypes import base, people, views
-from coordinator.apitypes import secrets as secret_types
 from coordinator.cli import session
-from coordinator.client import api_client
-from coordinator.host import contexts
+from tiercast import errors
+from tiercast.api import artifacts as artifact_types
+from tiercast.api import base, people, views
+from tiercast.api import secrets as secret_types
+from tiercast.connection import api_client, contexts
 
 PATIENCE_S = 0.3  # the shell ignores keystrokes while it waits
 NAMES = 200

@@ -31,7 +31,7 @@ _BY_PACKAGE = {
     "coordinator.cli.commands.keys.": ("kv_lock", "user_command", "watchdog"),
     "coordinator.cli.output.": ("application_text",),
     "coordinator.client.": ("local_socket", "polling", "taking", "waiting"),
-    "coordinator.client.portable.": ("closable",),
+    "tiercast.connection.portable.": ("closable",),
     "coordinator.host.": ("dev_servers", "disk"),
     "coordinator.support.": ("atomic_file", "measurements", "metric_catalogue", "redaction", "units"),
 }  # fmt: skip

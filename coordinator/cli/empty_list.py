@@ -5,11 +5,11 @@ The explanation changes neither stdout nor the exit code, because a script may f
 exists.
 """
 
-from coordinator.apitypes import views
 from coordinator.cli import fleet, session
-from coordinator.client import api_client
-from coordinator.config import findings, selection
+from coordinator.config import selection
 from coordinator.support import name_lists
+from tiercast.api import findings, views
+from tiercast.connection import api_client
 
 
 def report_unknown_names(

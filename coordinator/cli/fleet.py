@@ -18,14 +18,15 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, programs, views
 from coordinator.cli import application_filter, completion, exits, options, session
 from coordinator.cli.output import condition_text
-from coordinator.client import api_client
-from coordinator.config import findings, model, selection
-from coordinator.host import durations, own_packages
-from coordinator.support import name_lists, role_copies, wording
+from coordinator.config import model, selection
+from coordinator.host import own_packages
+from coordinator.support import name_lists, role_copies
+from tiercast import errors
+from tiercast.api import base, findings, programs, views
+from tiercast.common import durations, wording
+from tiercast.connection import api_client
 
 _Result = TypeVar("_Result")
 PAGE = 1_000

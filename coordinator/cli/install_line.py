@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Sequence
 
-from coordinator.apitypes import servers
+from tiercast.api import servers
 
 _PROGRAM = """import base64,hashlib,os,socket,sys,urllib.parse as U
 t=input().strip();h=lambda b:hashlib.sha256(b).hexdigest();A={addresses};N='%c%c'%(13,10)

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
-from coordinator import errors
 from coordinator.cli import exits, session, short_help, streams
-from coordinator.client import api_client
 from coordinator.host import compatibility, own_packages
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 if TYPE_CHECKING:
     import importlib.metadata

@@ -7,9 +7,9 @@ failed.
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import migration
 from coordinator.cli import exits, polling, rollout_wait, session
-from coordinator.client import api_client, migration_text, waiting
+from tiercast.api import migration
+from tiercast.connection import api_client, migration_text, waiting
 
 PATH = waiting.MIGRATION
 CONTINUES = "the migration continues; follow it with `tiercast migration show --watch`"

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from coordinator import errors, limits
 from coordinator.cli import session
-from coordinator.client import api_client
 from coordinator.host import secret_input
-from coordinator.support import decoding
+from tiercast import errors
+from tiercast.common import decoding, limits
+from tiercast.connection import api_client
 
 from_stdin = click.option(
     "--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin."

@@ -12,12 +12,14 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import base as apitypes_base
-from coordinator.apitypes import forecast
+from coordinator import names
 from coordinator.cli import sources
 from coordinator.host import disk
-from coordinator.support import decoding, format_number, redaction
+from coordinator.support import format_number
+from tiercast import errors
+from tiercast.api import base as apitypes_base
+from tiercast.api import forecast
+from tiercast.common import decoding, limits, redaction
 
 FORMAT = 1
 WITH_OPTIONS = 2

@@ -1,8 +1,8 @@
 """Prints progress lines while the command line polls the API."""
 
-from coordinator import errors
 from coordinator.cli import session
-from coordinator.client import api_client, polling
+from tiercast import errors
+from tiercast.connection import api_client, polling
 
 SLACK_S = polling.SLACK_S
 QUIET_S = 60.0  # most changes are complete sooner, and a longer wait should leave a trace in a pipeline's log

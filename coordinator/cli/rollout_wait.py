@@ -8,10 +8,10 @@ import enum
 
 import msgspec
 
-from coordinator.apitypes import base, stages
 from coordinator.cli import exits, polling, session
 from coordinator.cli.output import rollouts
-from coordinator.client import api_client, waiting
+from tiercast.api import base, stages
+from tiercast.connection import api_client, waiting
 
 POLL_S = 2.0  # a terminal shows the elapsed time at least this often
 

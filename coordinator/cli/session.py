@@ -17,12 +17,13 @@ from typing import BinaryIO, TextIO
 import click
 import msgspec
 
-from coordinator import effects, errors, role
+from coordinator import effects, role
 from coordinator.cli import line_breaks
-from coordinator.client import api_client, known_addresses, selection
-from coordinator.host import clock as clocks
-from coordinator.host import compatibility, contexts, durations, settings
-from coordinator.support import redaction
+from coordinator.host import compatibility
+from tiercast import errors
+from tiercast.common import clock as clocks
+from tiercast.common import durations, redaction, settings
+from tiercast.connection import api_client, contexts, known_addresses, selection
 
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
@@ -339,7 +340,7 @@ def current() -> Session:
 
 
 def _create_https_client(context: contexts.Context) -> api_client.Client:
-    from coordinator.client import https  # noqa: PLC0415 30 ms that only a command that asks needs
+    from tiercast.connection import https  # noqa: PLC0415 30 ms that only a command that asks needs
 
     return https.HttpsClient(context)
 

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.output import findings
 from coordinator.config import reading
-from coordinator.support import decoding, wording
+from tiercast import errors
+from tiercast.common import decoding, wording
 
 _DRAFT = re.compile(r"d-[0-9a-z]+", re.ASCII)
 OBJECTS = 1_000_000

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import sso
 from coordinator.cli import session
-from coordinator.client import api_client
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import sso
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 LOGIN = f"{api_client.ADMIN}/login/sso"
 PORT = 8250  # fixed, because many providers compare the port of a redirect URI too

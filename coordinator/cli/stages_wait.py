@@ -1,10 +1,10 @@
 """Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
-from coordinator.apitypes import base, stages
 from coordinator.cli import exits, polling, rollout_wait, session, token_rights
 from coordinator.cli.output import releases
 from coordinator.cli.output import stages as stages_text
-from coordinator.client import api_client, waiting
+from tiercast.api import base, stages
+from tiercast.connection import api_client, waiting
 
 PATH, current, of_any_kind = waiting.STAGES, waiting.current_stages, waiting.stages_of_any_kind
 _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}

@@ -13,11 +13,11 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 
-from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.sources import File
-from coordinator.config import findings as config_findings
-from coordinator.support import decoding, redaction
+from tiercast import errors
+from tiercast.api import findings as config_findings
+from tiercast.common import decoding, redaction
 
 COMMENT_PREFIX = "# tiercast edit: "
 FALLBACK = "vi"

@@ -4,11 +4,11 @@ token may do.
 
 import re
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import session
-from coordinator.client import api_client, waiting
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import wording
+from tiercast.connection import api_client, waiting
 
 _WHOAMI = f"{api_client.ADMIN}/whoami"
 _ROLES = ("viewer", "operator", "administrator")
@@ -73,7 +73,7 @@ def _is_allowed_to_team(
     if not (who.deploys and _OF_TEAMS.fullmatch(command)):
         return False
     if release:
-        from coordinator.apitypes import applications  # noqa: PLC0415 only a team's token needs it
+        from tiercast.api import applications  # noqa: PLC0415 only a team's token needs it
 
         path = waiting.for_application(f"{api_client.CFG}/applications", who.deploys[0])
         view = client.call(api_client.Ask(path=path, patient=False)).as_(applications.ApplicationsView)

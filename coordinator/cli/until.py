@@ -8,8 +8,8 @@ and `2026` are probably meant as times.
 import datetime as dt
 import re
 
-from coordinator import errors
-from coordinator.host import durations
+from tiercast import errors
+from tiercast.common import durations
 
 _TIME_OF_DAY = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)|24:00", re.ASCII)
 _BARE = re.compile(r"[\d.]+", re.ASCII)

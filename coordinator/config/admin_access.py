@@ -9,10 +9,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params, document_pair, expansion, public_addresses, topology
-from coordinator.support import endpoints as support_endpoints
-from coordinator.support import wording
+from tiercast.common import endpoints as support_endpoints
+from tiercast.common import limits, wording
 
 NAMED = 3
 

@@ -12,8 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, model
+from tiercast.common import limits
 
 PARAMETER: Final = "artifacts"
 TYPES: Final = frozenset({"process", "job", "builtin:job"})

@@ -4,9 +4,9 @@ Each limit is stored in a site label (see `rollout_settings.for_older_servers`),
 but reject unknown keys.
 """
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import model
-from coordinator.support import units
+from tiercast.common import limits, units
 
 LABEL = "tiercast.bandwidth"
 UPLINK_LABEL = "tiercast.uplink"

@@ -7,7 +7,8 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import names, role
+from tiercast.common import limits
 
 MIC = names.RoleTypeName("mic")
 IC = names.RoleTypeName("ic")

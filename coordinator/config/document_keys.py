@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import features
 from coordinator.config import model
-from coordinator.support import units
+from tiercast.common import units
 
 _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 

@@ -10,10 +10,10 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import artifact_references, expansion, findings, model, upward_keys
+from coordinator.config import artifact_references, expansion, model, upward_keys
 from coordinator.config.model import describe
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import limits, wording
 
 RULE = "S20"
 SHARE = 10

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import limits, wording
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,99}")

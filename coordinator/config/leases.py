@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from coordinator.support import units
+from tiercast.common import units
 
 LEASE_S = 30.0
 STOP_S = 10.0

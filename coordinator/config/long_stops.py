@@ -7,8 +7,8 @@ stop or a change is suspended while that code is reported.
 
 from collections.abc import Mapping
 
-from coordinator import limits
 from coordinator.config import leases, references
+from tiercast.common import limits
 
 DRAINING = "draining"
 

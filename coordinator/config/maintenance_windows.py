@@ -11,8 +11,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import model, rollout_settings
+from tiercast import errors
+from tiercast.common import limits
 
 LABEL = "tiercast.window"
 PER_SITE = "per site"

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Container
 
 from coordinator import names
-from coordinator.config import expansion, findings, model, references, standby, topology
-from coordinator.support import service_messages, service_tracker
+from coordinator.config import expansion, model, references, standby, topology
+from coordinator.support import service_tracker
+from tiercast.api import findings, service_messages
 
 
 def look_up_name(name: str, templates: Collection[str], roles: Container[str]) -> service_messages.NameLookup:

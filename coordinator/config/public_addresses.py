@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from coordinator.config import model
-from coordinator.support import endpoints
+from tiercast.common import endpoints
 
 LABEL = "tiercast.public"
 AGENT = "agent"

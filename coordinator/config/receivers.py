@@ -13,9 +13,10 @@ from typing import Annotated, Literal
 import msgspec
 
 from coordinator import role
-from coordinator.config import findings, model, selection
+from coordinator.config import model, selection
 from coordinator.config.model import describe
-from coordinator.support import units
+from tiercast.api import findings
+from tiercast.common import units
 
 LABEL = "tiercast.notify"
 RULE = "S19"

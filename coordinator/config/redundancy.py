@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import admin_access, core_params, document_pair, expansion, model, topology, yaml_output
-from coordinator.support import wording
+from tiercast.common import wording
 
 _WORDS = {core_params.MIC: "coordinator", core_params.WS: "web"}
 _ETCD = ("etcd_port", "etcd_certificates")

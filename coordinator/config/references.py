@@ -13,8 +13,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params
+from tiercast.common import limits
 
 PROCESS = names.RoleTypeName("process")
 JOB = names.RoleTypeName("job")

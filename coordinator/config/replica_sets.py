@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import active_references, expansion, model, references, standby, topology
-from coordinator.support import units
+from tiercast.common import units
 
 SYSTEM, SITE = "system", "site"
 GIVE_UP = "1h"

@@ -14,8 +14,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import bandwidth, model
+from tiercast import errors
+from tiercast.common import limits
 
 REST = "rest"
 UTC = "UTC"

@@ -6,7 +6,8 @@ output uses one of them.
 
 from collections.abc import Iterator, Mapping
 
-from coordinator.config import findings, model, references
+from coordinator.config import model, references
+from tiercast.api import findings
 
 SECTIONS: tuple[str, ...] = ("keys", "applications")
 """The fields of `model.Document` that require `tiercast/2`."""

@@ -9,9 +9,12 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import applications, expansion, findings, model, topology
-from coordinator.support import name_lists, wording
+from coordinator import names
+from coordinator.config import applications, expansion, model, topology
+from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import wording
 
 QUOTED_CHARACTERS = 64
 

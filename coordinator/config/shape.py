@@ -16,8 +16,9 @@ from typing import Annotated, Any
 
 import msgspec
 
-from coordinator.config import exec_policy, findings, notation, shape_hints
-from coordinator.support import units
+from coordinator.config import exec_policy, notation, shape_hints
+from tiercast.api import findings
+from tiercast.common import units
 
 _EXPECTED = re.compile(r"Expected `(?P<wanted>[^`]*)`(?P<bound>[^,]*)(?:, got `(?P<got>[^`]*)`)?")
 _PATTERN = " matching regex "

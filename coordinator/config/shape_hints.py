@@ -4,7 +4,8 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from coordinator.config import findings, notation
+from coordinator.config import notation
+from tiercast.api import findings
 
 UPGRADE = "set `schema: tiercast/2`, or convert the document with `tiercast fmt --upgrade`"
 _SAME = {

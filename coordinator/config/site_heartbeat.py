@@ -6,9 +6,9 @@ unknown keys.
 
 from collections.abc import Mapping
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, model, references
-from coordinator.support import units
+from tiercast.common import limits, units
 
 LABEL = "tiercast.heartbeat"
 LONGEST_S = limits.STALE_S / 2  # a site then finds a new coordinator before its servers report that they are stale

@@ -18,8 +18,9 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params, expansion, model, networks, public_addresses
+from tiercast.common import limits
 
 PARENTS = 64  # more than are tried before the back-off reaches its maximum
 _TAIL_CHARACTERS = 16

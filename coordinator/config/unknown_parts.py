@@ -11,8 +11,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names, role
-from coordinator.config import expansion, findings, model
+from coordinator import names, role
+from coordinator.config import expansion, model
+from tiercast.api import findings
+from tiercast.common import limits
 
 _OF_ROLES = ("structure", "roles", "templates", "sites")
 _KINDS = frozenset(("type", "like", "enabled"))

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from coordinator import names
 from coordinator.config import model, published_keys
-from coordinator.support import wording
+from tiercast.common import wording
 
 _PLACEHOLDERS = frozenset({"{site}", "{server}"})
 _ENTRY_ID = "[0-9a-f]{16}-[0-9]{10}"

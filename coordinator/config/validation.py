@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, role
-from coordinator.config import findings, model
+from coordinator import role
+from coordinator.config import model
 from coordinator.config.rules import (
     application_boundaries,
     following_jobs,
@@ -30,6 +30,8 @@ from coordinator.config.rules import (
     standbys,
     start_order,
 )
+from tiercast.api import findings
+from tiercast.common import limits
 
 _Rule = Callable[[rule_input.Scope, findings.Findings], None]
 _RULES: tuple[_Rule, ...] = (

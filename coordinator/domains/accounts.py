@@ -14,10 +14,11 @@ import functools
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.domains import scopes
 from coordinator.store import port
 from coordinator.trust import tokens
+from tiercast import errors
+from tiercast.common import limits
 
 TOKENS = b"/domains/tokens/"
 SSO_SESSIONS = b"/private/sso/sessions/"

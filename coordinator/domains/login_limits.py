@@ -17,8 +17,8 @@ import ipaddress
 
 import msgspec
 
-from coordinator import limits
 from coordinator.support import rate_limit
+from tiercast.common import limits
 
 OF_SOURCE = rate_limit.RateLimit(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
 OF_ACCOUNT_HERE = rate_limit.RateLimit(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)

@@ -11,9 +11,11 @@ from typing import TypeVar
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.domains import login_limits
 from coordinator.trust import passwords
+from tiercast import errors
+from tiercast.common import limits
 
 _Result = TypeVar("_Result")
 

@@ -16,8 +16,8 @@ import re
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.support import key_names
+from tiercast import errors
+from tiercast.common import key_names, limits
 
 KEYED = frozenset({"kv", "secrets"})
 """The API areas whose scopes can be limited to a prefix of keys or secret names. A key begins with a slash, and the

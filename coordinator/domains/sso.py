@@ -9,9 +9,9 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator import limits
 from coordinator.domains import accounts, scopes
 from coordinator.store import port
+from tiercast.common import limits
 
 SETTINGS = b"/private/sso/settings"
 NAME_PREFIX = "sso:"

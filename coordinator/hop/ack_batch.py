@@ -23,9 +23,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import link
 from coordinator.propagation.protocol import messages, wire
+from tiercast.common import limits
 
 WAIT_S = limits.ROLLUP_FLUSH_S
 BEATS_WAIT_S = limits.HEARTBEAT_S / 8  # short compared with the time after which a child counts as silent

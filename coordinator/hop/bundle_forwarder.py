@@ -22,14 +22,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.host import disk, logs, ticks
 from coordinator.propagation import bundles
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
-from coordinator.support import job_messages, redaction
 from coordinator.trust import secret_transfer
+from tiercast import errors
+from tiercast.api import job_messages
+from tiercast.common import redaction
 
 INCOMING, CURRENT, ACKS = "bundle/incoming", "bundle/current", "bundle/acks-"
 JOBS = "bundle/jobs-"

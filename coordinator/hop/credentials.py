@@ -11,8 +11,9 @@ import functools
 import ssl
 from collections.abc import Callable, Iterable
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.trust import authority, certificates, peers, tls
+from tiercast import errors
 
 
 class Credentials:

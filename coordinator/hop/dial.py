@@ -11,9 +11,10 @@ import asyncio
 import socket
 import ssl
 
-from coordinator import errors, limits
 from coordinator.hop import link, resolver, tls_transport
-from coordinator.support import redaction, tcp
+from coordinator.support import tcp
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 ROUND_TRIPS = 4  # added to the time for a response, which allows for two lost packets on a slow line
 

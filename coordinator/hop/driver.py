@@ -16,12 +16,13 @@ from typing import Any, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.hop import ack_batch, dial, ledger, link, serve
 from coordinator.host import logs
 from coordinator.propagation.protocol import events, messages, split_acks, versions, wire
-from coordinator.support import redaction
 from coordinator.trust import peers
+from tiercast import errors
+from tiercast.common import redaction
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
 PROGRESS_S = 0.5  # the shortest time between two checks for frames that arrive slowly

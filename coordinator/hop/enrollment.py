@@ -21,13 +21,15 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.hop import streams
 from coordinator.host import logs
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import rate_limit, redaction
+from coordinator.support import rate_limit
 from coordinator.trust import authority, connection_limit, tls
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 ROOM = 16  # enough to set up a site at once; each costs a handshake and a request to MIC
 PACE = rate_limit.RateLimit(

@@ -8,9 +8,9 @@ listen on that address again when the next document arrives.
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
-from coordinator import errors
 from coordinator.host import logs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 _LOG = logs.Log("hop")
 

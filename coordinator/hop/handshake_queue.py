@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Generic, TypeVar
 
-from coordinator import limits
+from tiercast.common import limits
 
 OVERLOAD = 16
 """The number of waiting new handshakes at which the process counts as overloaded."""

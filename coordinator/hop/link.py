@@ -25,11 +25,13 @@ from typing import Protocol
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.host import logs
 from coordinator.propagation.protocol import messages, packing, wire
-from coordinator.support import connection_errors, rate_limit, redaction
+from coordinator.support import connection_errors, rate_limit
 from coordinator.trust import peers
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 # asyncio gives each of its own TLS connections, such as those of joining machines, a read buffer of 256 KiB.
 asyncio.sslproto.SSLProtocol.max_size = 32 * 1024

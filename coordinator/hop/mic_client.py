@@ -12,13 +12,15 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import driver
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, versions
 from coordinator.propagation.transfer import encoding
+from tiercast import errors
+from tiercast.common import limits
 
 _NO_LINK = names.LinkId(0)
 LINK_WAIT_S = 3.0  # a restarting MIC is back within this time, so that callers do not notice

@@ -8,9 +8,10 @@ exchanged.
 import asyncio
 import contextlib
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import link
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 
 class Listener:

@@ -15,9 +15,11 @@ import socket
 import weakref
 from collections.abc import Iterator
 
-from coordinator import errors
 from coordinator.host import disk, logs, proxy_setting
-from coordinator.support import endpoints, http_proxy, redaction, tcp
+from coordinator.support import tcp
+from tiercast import errors
+from tiercast.common import endpoints, redaction
+from tiercast.connection import http_proxy
 
 DIRECTORY = "hosts"
 NAMES = 64  # the most answers that are kept, because an unsigned referral can contain any name

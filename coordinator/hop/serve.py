@@ -20,11 +20,12 @@ import os
 import socket
 from typing import Protocol
 
-from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, ticks, unix_socket
-from coordinator.support import connection_errors, redaction
+from coordinator.support import connection_errors
 from coordinator.trust import connection_limit
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 ACCEPT_RETRY_S = 0.1
 ACCEPT_BATCH = 16

@@ -26,7 +26,8 @@ import zlib
 from collections.abc import Callable
 from typing import NamedTuple
 
-from coordinator import effects, errors
+from coordinator import effects
+from tiercast import errors
 
 _BLOCK_BYTES = 4096  # parts share no block of the file system, so a write never touches the other slot
 _HEADER_BYTES = 8  # the header of a state file; each slot leaves as many bytes unused

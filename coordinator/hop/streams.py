@@ -19,15 +19,15 @@ import ssl
 from collections.abc import AsyncIterator, Mapping
 from typing import Final, NamedTuple
 
-from coordinator import errors, limits
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.hop import dial as dial_link
 from coordinator.hop import link, resolver, serve
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import authorization, publisher
 from coordinator.propagation.protocol import events, join_messages, messages, objects
-from coordinator.support import redaction
 from coordinator.trust import peers, signing
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 HEADER_BYTES: Final = 4
 BUFFER_BYTES: Final = 1024 * 1024

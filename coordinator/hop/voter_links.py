@@ -10,11 +10,12 @@ import contextlib
 import socket
 from collections.abc import Awaitable, Callable
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import link, streams
 from coordinator.host import logs
 from coordinator.propagation.failover import records
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 RESPONSE_S = 3.0
 PROBLEMS = (OSError, EOFError, errors.TiercastError)

@@ -15,9 +15,10 @@ from typing import BinaryIO
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.artifacts import pack, sources
 from coordinator.trust import archive_cipher
+from tiercast import errors
 
 _LENGTH_BYTES = 4
 _END = bytes(_LENGTH_BYTES)

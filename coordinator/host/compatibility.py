@@ -17,10 +17,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from coordinator import errors
-from coordinator.host import settings
-from coordinator.support import atomic_file
-from tiercast.common import compatibility_modes
+from tiercast import errors
+from tiercast.common import atomic_file, compatibility_modes, settings
 
 if TYPE_CHECKING:
     from coordinator.config import expansion

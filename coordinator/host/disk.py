@@ -21,7 +21,7 @@ import stat
 from collections.abc import Collection, Iterator, Sequence
 
 from coordinator.host import in_place_file, safe_files
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 _TEMPORARY_SUFFIX = ".tmp~"
 

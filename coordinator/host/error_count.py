@@ -3,7 +3,7 @@
 import contextlib
 import pathlib
 
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 FILE = "connection-errors"
 

@@ -12,7 +12,7 @@ import pathlib
 import types
 from typing import Self
 
-from coordinator import errors
+from tiercast import errors
 
 FILE = "lock"
 

@@ -21,7 +21,7 @@ from typing import TextIO
 
 import msgspec
 
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 ROOT = "tiercast"
 VALUE_CHARACTERS = 1_000

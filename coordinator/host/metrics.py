@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import prometheus_client
 from prometheus_client import metrics_core, registry
 
-from coordinator.support import measurements
+from tiercast.api import measurements
 
 NAMESPACE = "tiercast"
 CONTENT_TYPE = prometheus_client.CONTENT_TYPE_LATEST

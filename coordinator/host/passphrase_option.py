@@ -10,9 +10,9 @@ from typing import BinaryIO
 
 import click
 
-from coordinator import errors
 from coordinator.host import secret_input
-from coordinator.support import decoding, redaction
+from tiercast import errors
+from tiercast.common import decoding, redaction
 
 STDIN = "-"
 OPTION = click.option(

@@ -10,8 +10,8 @@ from cryptography import exceptions, x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import types
 
-from coordinator import errors
-from coordinator.support import decoding
+from tiercast import errors
+from tiercast.common import decoding
 
 _KEY = re.compile(r"-----BEGIN (?:[A-Z0-9]+ )*PRIVATE KEY-----.*?-----END (?:[A-Z0-9]+ )*PRIVATE KEY-----", re.DOTALL)
 _DER = b"\x30"

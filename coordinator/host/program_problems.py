@@ -9,8 +9,8 @@ import hashlib
 import os
 import pathlib
 
-from coordinator import limits
 from coordinator.host import safe_files
+from tiercast.common import limits
 
 STATE_VARIABLE = "TIERCAST_STATE"
 _FOLDER = "files/.problems"

@@ -2,9 +2,10 @@
 
 import pathlib
 
-from coordinator import errors
 from coordinator.host import disk
-from coordinator.support import http_proxy, redaction
+from tiercast import errors
+from tiercast.common import redaction
+from tiercast.connection import http_proxy
 
 FILE = "proxy"
 _ORIGIN = "--proxy"

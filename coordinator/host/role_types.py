@@ -11,7 +11,7 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import references
 from coordinator.host import logs, own_packages
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 _LOG = logs.Log("catalogue")
 

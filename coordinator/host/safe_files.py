@@ -27,7 +27,8 @@ import tempfile
 from collections.abc import Collection, Iterator
 from typing import BinaryIO, Self
 
-from coordinator.support import atomic_file, syscalls
+from coordinator.support import syscalls
+from tiercast.common import atomic_file
 
 MAX_LINKS = 40  # as in path_resolution(7)
 _NAME_BYTES = 255

@@ -14,8 +14,8 @@ import unicodedata
 from collections.abc import Callable
 from typing import BinaryIO
 
-from coordinator import errors
-from coordinator.support import decoding, redaction
+from tiercast import errors
+from tiercast.common import decoding, redaction
 
 LINE_BYTES = 64 * 1024
 PIPED = "standard input"

@@ -12,9 +12,9 @@ import pathlib
 import shutil
 from collections.abc import Iterator
 
-from coordinator import errors
 from coordinator.host import disk
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 FOUND = frozenset({"lost+found"})
 """The entries that a newly created file system has in its root directory. A directory with only these entries

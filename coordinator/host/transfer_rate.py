@@ -2,8 +2,7 @@
 
 import collections
 
-from coordinator.host import durations
-from coordinator.support import units
+from tiercast.common import durations, units
 
 RECENT_S = 20.0  # the estimate follows a line whose speed changes
 

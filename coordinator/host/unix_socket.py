@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import limits
 from coordinator.host import lock, logs, ticks
-from coordinator.support import connection_errors, redaction
+from coordinator.support import connection_errors
+from tiercast.common import limits, redaction
 
 CHECK_INTERVAL_S = 2.0
 BACK_S = 5.0  # on a busy machine

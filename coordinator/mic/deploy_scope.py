@@ -9,8 +9,6 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, routes, stages
 from coordinator.config import applications, grants, standby
 from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.config import active_grants, kept_source
@@ -18,7 +16,9 @@ from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, deploy_rules, permissions
 from coordinator.mic.request.deploy_rules import Subject
 from coordinator.mic.secrets import access
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, routes, stages
+from tiercast.common import wording
 
 _SECRET_CHANGES = frozenset({base.Verb.SECRET_PUT, base.Verb.SECRET_ROTATE})
 _SHOWN = 80

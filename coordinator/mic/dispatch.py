@@ -6,15 +6,15 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, routes
 from coordinator.mic import deploy_scope
 from coordinator.mic.recovery import last_revision
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
 from coordinator.mic.upgrades import installs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import base, routes
+from tiercast.common import redaction
 
 MOST = 2**63  # the largest number that store and links can encode
 SEARCHED_BYTES = 4096  # in a body up to this size, a search for digits is faster than a walk through the request

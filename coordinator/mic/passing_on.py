@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterable
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.mic.config import drafts
 from coordinator.mic.state import membership, state
 from coordinator.propagation import master
 from coordinator.propagation.parent import requests
 from coordinator.propagation.transfer import encoding
+from tiercast import errors
+from tiercast.common import limits
 
 COME_BACK_S = limits.SILENT_S  # children of a MIC that has ended dial again within two seconds
 POLL_INTERVAL_S = 0.02

@@ -16,9 +16,7 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import base
-from coordinator.apitypes import kv as kv_types
+from coordinator import names
 from coordinator.config import document_pair
 from coordinator.host import logs
 from coordinator.mic import dispatch
@@ -47,7 +45,11 @@ from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
-from coordinator.support import connection_errors, redaction
+from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import kv as kv_types
+from tiercast.common import limits, redaction
 
 RETIRE_CHECK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})

@@ -8,7 +8,6 @@ import math
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
 from coordinator.config import expansion, model
 from coordinator.host import logs
 from coordinator.mic import service
@@ -29,7 +28,8 @@ from coordinator.mic.state import (
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective
 from coordinator.store import commands, port
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 _LOG = logs.Log("mic")
 

@@ -7,12 +7,13 @@ can therefore do nothing that a parent could not do.
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages
-from coordinator.support import job_messages
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.api import job_messages
 
 KIND = "bundle"
 _NO_LINK = names.LinkId(0)

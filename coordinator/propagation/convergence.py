@@ -24,10 +24,11 @@ Invariants:
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.propagation import expected, server_facts, sync_states
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects, restarts, split_acks
+from tiercast.common import limits
 
 TWOFOLD_S = 3 * limits.SILENT_S
 """How long a server may have two connections before the coordinator concludes that two machines share its

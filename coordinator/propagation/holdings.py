@@ -8,10 +8,10 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import messages
 from coordinator.propagation import mirror
 from coordinator.trust import signing
+from tiercast import errors
 
 
 class RelayInventory(msgspec.Struct, frozen=True):

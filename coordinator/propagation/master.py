@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import core_params, expansion, site_heartbeat, topology
 from coordinator.propagation import application_convergence, convergence, mirror, operations, store_signs
 from coordinator.propagation.parent import (
@@ -30,6 +30,8 @@ from coordinator.propagation.parent import (
 from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 _NO_LINK = names.LinkId(0)
 

@@ -17,10 +17,11 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation.protocol import effective, objects
-from coordinator.support import redaction
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import redaction
 
 TARGET_KEY = "target"
 RECORD_KEY = "record"

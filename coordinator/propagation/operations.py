@@ -12,7 +12,6 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.propagation import holdings, interim, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.keys import messages as key_messages
@@ -25,16 +24,10 @@ from coordinator.propagation.protocol import (
     port_messages,
     server_status,
 )
-from coordinator.support import (
-    exec_messages,
-    job_messages,
-    machine_facts,
-    measurements,
-    program_messages,
-    redaction,
-    service_messages,
-)
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.api import exec_messages, job_messages, machine_facts, measurements, program_messages, service_messages
+from tiercast.common import limits, redaction
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")

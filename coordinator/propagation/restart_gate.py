@@ -24,7 +24,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.propagation.protocol import objects, restarts
-from coordinator.support import wording
+from tiercast.common import wording
 
 Reason = restarts.Reason
 LISTED = 3  # replicas of each kind in a shortfall, so that a set of thousands costs no more than a small one

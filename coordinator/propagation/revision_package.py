@@ -6,12 +6,13 @@ processes need, so it is as trustworthy as any other revision. It never changes 
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.protocol import effective, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.support import zstd
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 PACKAGE_BYTES = 2 * limits.DOCUMENT_BYTES
 PIECE_BYTES = 64 * 1024  # of a response from the coordinator; 2 s at 256 kbit/s

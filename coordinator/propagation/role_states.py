@@ -6,10 +6,11 @@ cannot disagree about a role.
 
 import enum
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.config import long_stops
 from coordinator.propagation.protocol import messages
 from coordinator.support import conditions
+from tiercast.common import limits
 
 
 class State(enum.StrEnum):

@@ -10,12 +10,13 @@ Invariants:
 - Only verified objects are collected.
 """
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation import holdings, mirror, operations
 from coordinator.propagation.parent import authorization, offered_revisions, publisher, requests
 from coordinator.propagation.protocol import events, messages, objects, split_acks
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
 
 Output = events.Send | events.Authenticated | events.Close
 

@@ -9,10 +9,10 @@ import hashlib
 
 import msgspec
 
-from coordinator import errors
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
+from tiercast import errors
 
 _TARGET = objects.Kind.TARGET.value
 _RECORD = objects.Kind.RECORD.value

@@ -9,7 +9,8 @@ import msgspec
 from coordinator import names
 from coordinator.config import document_index, excerpts, expansion, planned_services
 from coordinator.propagation.protocol import events
-from coordinator.support import redaction, service_messages
+from tiercast.api import service_messages
+from tiercast.common import redaction
 
 _KEPT = 2  # the documents that the process holds anyway: its current one, and the next or the previous one
 UNREADABLE = "invalid_document"

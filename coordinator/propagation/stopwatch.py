@@ -17,10 +17,11 @@ from typing import Any, Protocol
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import events, messages
+from tiercast import errors
 
 KEPT = 3
 """The number of revisions for which times are kept."""

@@ -16,9 +16,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import errors
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
+from tiercast import errors
 
 KEPT = 4  # terms; an old copy is usually restored within one or two
 

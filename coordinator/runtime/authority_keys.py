@@ -11,7 +11,7 @@ import contextlib
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.config import core_params, topology
 from coordinator.host import logs
 from coordinator.mic.request import context
@@ -22,6 +22,7 @@ from coordinator.propagation import mirror
 from coordinator.runtime import server_state
 from coordinator.store import membership, port
 from coordinator.trust import authority, certificates, sealing, signing
+from tiercast import errors
 
 PIN_S = 2.0  # shorter than the time after which a server reports the use of its new key
 

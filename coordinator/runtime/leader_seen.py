@@ -10,7 +10,8 @@ import contextlib
 import os
 import pathlib
 
-from coordinator import effects, limits
+from coordinator import effects
+from tiercast.common import limits
 
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable

@@ -9,12 +9,12 @@ Invariant: the audit log records the rollback under the name `local root`, even 
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.rollout import submit
 from coordinator.mic.views import status
+from tiercast import errors
+from tiercast.api import base
 
 NAME = "local root"
 VERB = "server.rollback"

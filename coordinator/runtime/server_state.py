@@ -11,16 +11,18 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import effects, errors, names, role
+from coordinator import effects, names, role
 from coordinator.config import topology
 from coordinator.hop import claims, credentials, driver, ledger
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import authority, certificates, signing
+from tiercast import errors
+from tiercast.common import settings
 
 RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then its successor usually listens
 

@@ -7,8 +7,9 @@ code.
 from collections.abc import Callable
 from typing import Any
 
-from coordinator import limits, role
+from coordinator import role
 from coordinator.config import core_params
+from tiercast.common import limits
 
 
 def _load_mic() -> Callable[[], role.Role]:

@@ -15,8 +15,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from coordinator import limits
 from coordinator.store import deletions, mvcc, port, tree
+from tiercast.common import limits
 
 BLOCK: Final = 128  # changes per block; replaying half of them takes about 0.2 ms
 BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values holds fewer changes

@@ -14,9 +14,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands, mvcc, port, tree
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 CHUNK_BYTES: Final = 256 * 1024
 CHUNK_ITEMS: Final = 1024

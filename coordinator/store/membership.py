@@ -11,7 +11,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
+from tiercast import errors
 
 TOKEN_BYTES = 8
 

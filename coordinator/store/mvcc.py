@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from coordinator import limits
 from coordinator.store import commands, deletions, port, tree
+from tiercast.common import limits
 
 
 class Lease(msgspec.Struct, frozen=True, array_like=True):

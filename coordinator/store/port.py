@@ -14,8 +14,9 @@ from typing import Protocol, Self, runtime_checkable
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import commands
+from tiercast import errors
 
 
 class KeyValue(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -24,8 +24,8 @@ from typing import Final
 
 import msgspec
 
-from coordinator import limits
 from coordinator.store import commands, deletions, history, mvcc, port, tree
+from tiercast.common import limits
 
 FEW_EVENTS: Final = 256  # for a larger change, it is faster to search its keys for each watched prefix
 FEW_PREFIXES: Final = 16  # up to this many, comparing a key with each is faster than looking up its beginnings

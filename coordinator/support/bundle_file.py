@@ -13,7 +13,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from coordinator import errors
+from tiercast import errors
 
 MAGIC = b"tiercast bundle 1\n"
 RECEIPT_MAGIC = b"tiercast receipt 1\n"

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 REPEATED: Final = 3  # a single error deserves a log line, but not an operator's attention
 QUIET_S: Final = 300.0  # longer than the delay between the retries of a client

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
+from tiercast import errors
 
 FIRST: Final = 1
 """The first format version. Data without a version number is assumed to be in this format."""

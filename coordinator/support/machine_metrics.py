@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from coordinator.support import backlog, machine_facts, measurements, metric_catalogue
+from coordinator.support import metric_catalogue
+from tiercast.api import backlog, machine_facts, measurements
 
 
 def machine_families(

@@ -6,7 +6,7 @@ The tables in docs/reference/metrics.md are generated from this module.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from coordinator.support import measurements
+from tiercast.api import measurements
 
 
 class Metric(NamedTuple):

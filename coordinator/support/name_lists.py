@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from coordinator import errors
+from tiercast import errors
 
 
 def split(text: str) -> tuple[str, ...]:

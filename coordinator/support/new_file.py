@@ -7,7 +7,7 @@ import pathlib
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from coordinator import errors
+from tiercast import errors
 
 PARTIAL = ".partial"
 _DESCRIPTORS = pathlib.Path("/proc/self/fd")

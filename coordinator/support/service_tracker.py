@@ -17,9 +17,9 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import limits
-from coordinator.support import service_messages
-from coordinator.support.service_messages import DOWN, READY, UNKNOWN, Service
+from tiercast.api import service_messages
+from tiercast.api.service_messages import DOWN, READY, UNKNOWN, Service
+from tiercast.common import limits
 
 KEEP_S = 20.0  # enough for a restart or failover on a busy machine, and below the 30 s for which clients wait
 RECENT_S = limits.SILENT_S  # anything may have happened since an older report

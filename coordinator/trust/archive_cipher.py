@@ -21,9 +21,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from cryptography import exceptions
 from cryptography.hazmat.primitives.ciphers import aead
 
-from coordinator import errors
 from coordinator.support import format_number
 from coordinator.trust import passphrases
+from tiercast import errors
 
 MAGIC = b"tiercast-backup/1\n"
 NEWEST_FORMAT = 2

@@ -14,9 +14,11 @@ from collections.abc import Sequence
 import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
-from coordinator import effects, errors, names
-from coordinator.support import decoding, format_number, redaction
+from coordinator import effects, names
+from coordinator.support import format_number
 from coordinator.trust import certificates, peers, secret_values, signing
+from tiercast import errors
+from tiercast.common import decoding, redaction
 
 DIRECTORY = "identity/"
 AUTHORITY_DIRECTORY = "identity/authority/"

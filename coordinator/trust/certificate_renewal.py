@@ -11,8 +11,9 @@ from cryptography import exceptions, x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import certificates
+from tiercast import errors
 
 _DOMAIN = b"tiercast/1"
 _RENEW = b"renew"

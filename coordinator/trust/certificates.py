@@ -23,9 +23,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import oid
 
-from coordinator import errors, names
-from coordinator.support import redaction
+from coordinator import names
 from coordinator.trust import peers
+from tiercast import errors
+from tiercast.common import redaction
 
 SCHEME = "tiercast"
 CERTIFICATE_DAYS = 365  # renewed at half; past its end it still receives, acks and renews

@@ -21,8 +21,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf import hkdf
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import certificates
+from tiercast import errors
 
 ID_BYTES = 6
 SECRET_BYTES = 32

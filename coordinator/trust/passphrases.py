@@ -14,8 +14,9 @@ from cryptography import exceptions
 from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import scrypt
 
-from coordinator import errors
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
+from tiercast import errors
+from tiercast.common import redaction
 
 MAGIC = b"tiercast-sealed/1\n"
 _MARK = re.compile(rb"tiercast-sealed/([0-9]{1,4})\n")

@@ -17,7 +17,9 @@ import msgspec
 from cryptography import exceptions
 from cryptography.hazmat.primitives.kdf import argon2
 
-from coordinator import effects, errors, limits
+from coordinator import effects
+from tiercast import errors
+from tiercast.common import limits
 
 SALT_BYTES = 16
 DIGEST_BYTES = 32

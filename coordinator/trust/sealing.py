@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import hkdf
 
-from coordinator import errors
 from coordinator.trust import certificates
+from tiercast import errors
 
 _DOMAIN = b"tiercast/1 sealed to "
 _KEY_BYTES = 32

@@ -11,8 +11,10 @@ from cryptography import exceptions
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.trust import authority, certificates, sealing, secret_values
+from tiercast import errors
+from tiercast.common import limits
 
 PIECE_BYTES = 64 * 1024  # 2 s at 256 kbit/s, so that a dozen servers can share such a line
 

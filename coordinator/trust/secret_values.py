@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import hkdf
 
-from coordinator import errors, limits
+from tiercast import errors
+from tiercast.common import limits
 
 KEY_BYTES = 32
 SALT_BYTES = 32

@@ -7,8 +7,9 @@ from cryptography import exceptions
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import authority, certificates
+from tiercast import errors
 
 
 class Statement(msgspec.Struct, frozen=True, array_like=True):

@@ -14,9 +14,10 @@ from collections.abc import Iterable
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.support import syscalls
 from coordinator.trust import authority, certificates, peers
+from tiercast import errors
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; Python has no name for it
 _PAD_CLIENT_HELLO = 0x10  # SSL_OP_TLSEXT_PADDING, a workaround for old load balancers that terminate TLS

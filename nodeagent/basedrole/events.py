@@ -9,10 +9,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.config import artifact_references, expansion, long_stops
 from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
+from tiercast.common import limits
 
 
 class DesiredRole(msgspec.Struct, frozen=True):

@@ -12,12 +12,13 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, limits, names, role
+from coordinator import effects, names, role
 from coordinator.config import long_stops, secret_references
 from coordinator.host import logs
-from coordinator.support import masking, redaction
+from coordinator.support import masking
 from nodeagent.basedrole import events
 from nodeagent.supervision import machine_errors, role_errors
+from tiercast.common import limits, redaction
 
 log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S

@@ -28,12 +28,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.config import long_stops, references, secret_references
-from coordinator.host import durations
 from coordinator.propagation.protocol import ack_bounds, messages
-from coordinator.support import backoff
 from nodeagent.basedrole import events, fallback
+from tiercast.common import backoff, durations, limits
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
 STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")

@@ -57,7 +57,7 @@ import launcher
 del sys.path[-1], sys.modules["launcher"]
 launcher.main()
 '''
-_LOCAL_CLIENT = "release/lib/any/coordinator/client/portable"
+_LOCAL_CLIENT = "release/lib/any/tiercast/connection/portable"
 _SHEBANG_BYTES = 120  # Linux before 5.1 reads 127 bytes of the line
 _ROLE_TYPES = """
 import importlib.metadata, json

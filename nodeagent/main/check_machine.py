@@ -16,10 +16,10 @@ import time
 
 import msgspec
 
-from coordinator import effects, errors, limits
-from coordinator.host import settings
-from coordinator.support import endpoints, redaction
+from coordinator import effects
 from nodeagent.main import join_client
+from tiercast import errors
+from tiercast.common import endpoints, limits, redaction, settings
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 PORTS = {

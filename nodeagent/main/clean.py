@@ -13,10 +13,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.host import safe_files, settings
-from coordinator.support import wording
+from coordinator.host import safe_files
 from nodeagent.supervision import exits, shared_data, state_links
+from tiercast import errors
+from tiercast.common import settings, wording
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 

@@ -12,9 +12,10 @@ from typing import Any
 
 import click
 
-from coordinator import errors
-from coordinator.host import command_group, own_packages, settings, yes_option
+from coordinator.host import command_group, own_packages, yes_option
 from nodeagent.main import join_commands, role_commands, service_commands
+from tiercast import errors
+from tiercast.common import settings
 
 GROUP = "tiercast.server"
 """The entry point group through which other packages add commands, such as `init` and `enroll`."""
@@ -155,7 +156,7 @@ def metrics(directory: str | None) -> None:
     import msgspec  # noqa: PLC0415 as above
 
     from coordinator.host import metrics as host_metrics  # noqa: PLC0415 as above
-    from coordinator.support import measurements  # noqa: PLC0415 as above
+    from tiercast.api import measurements  # noqa: PLC0415 as above
 
     answer = ask_server(directory, "metrics")
     families = msgspec.json.decode(answer, type=tuple[measurements.Family, ...])
@@ -261,7 +262,7 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
 def _print_status(result: dict[str, Any]) -> None:
     import msgspec  # noqa: PLC0415 as above
 
-    from coordinator.support import group_states  # noqa: PLC0415 as above
+    from tiercast.api import group_states  # noqa: PLC0415 as above
 
     click.echo(f"server    {result['server']} ({result['state']}, site {result['site'] or '-'})")
     click.echo(f"accepted  {result['accepted']} {result['digest'][:12]} {result['level']} {result['outcome']}")

@@ -8,13 +8,14 @@ import socket
 import threading
 from collections.abc import Callable
 
-from coordinator import errors, limits, names
-from coordinator.host import clock, disk, lock, settings, unix_socket
+from coordinator import names
+from coordinator.host import disk, lock, unix_socket
 from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.support import redaction
 from coordinator.trust import authority
 from nodeagent.servershell import shell
 from nodeagent.supervision import stop_deadline
+from tiercast import errors
+from tiercast.common import clock, limits, redaction, settings
 
 TIMEOUT_S = 35.0  # longer than a relayed request may take
 

@@ -8,7 +8,7 @@ import contextlib
 import pathlib
 from collections.abc import Iterator
 
-from coordinator import errors
+from tiercast import errors
 
 
 def exhaustion_cause(problem: BaseException) -> OSError | None:

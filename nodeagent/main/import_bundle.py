@@ -10,15 +10,17 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.artifacts import content, store
 from coordinator.hop import bundle_forwarder
-from coordinator.host import disk, settings
+from coordinator.host import disk
 from coordinator.propagation import bundles, operations
 from coordinator.propagation.protocol import messages, restarts
-from coordinator.support import bundle_file, redaction, wording
+from coordinator.support import bundle_file
 from coordinator.trust import authority, statements
 from nodeagent.main import control_client
+from tiercast import errors
+from tiercast.common import redaction, settings, wording
 
 POLL_S = 0.2
 CONTENT_BYTES = bundle_file.RECEIPT_BYTES - 4096  # the signature and the public key need less than that

@@ -15,12 +15,12 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import release
-from coordinator.host import lock, settings
-from coordinator.support import atomic_file
+from coordinator.host import lock
 from nodeagent.main import systemd_unit
 from nodeagent.supervision import control_group
+from tiercast import errors
+from tiercast.common import atomic_file, settings
 
 SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 

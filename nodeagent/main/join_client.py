@@ -14,11 +14,13 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import streams
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import endpoints, http_proxy, redaction
 from coordinator.trust import join_lines, tls
+from tiercast import errors
+from tiercast.common import endpoints, limits, redaction
+from tiercast.connection import http_proxy
 
 _Outcome = TypeVar("_Outcome")
 

@@ -10,9 +10,9 @@ import time
 
 import click
 
-from coordinator import errors
-from coordinator.host import secret_input, settings, yes_option
-from coordinator.support import endpoints
+from coordinator.host import secret_input, yes_option
+from tiercast import errors
+from tiercast.common import endpoints, settings
 
 _DIR = click.option(
     "--dir",
@@ -98,9 +98,10 @@ def join(  # noqa: PLR0913 one parameter per option
         (line,) = secret_input.read_stdin(sys.stdin.buffer, new=True)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
         _reexec_without_token(line)
-    from coordinator.host import clock, durations, proxy_setting  # noqa: PLC0415 heavy from here on
+    from coordinator.host import proxy_setting  # noqa: PLC0415 heavy from here on
     from coordinator.trust import join_lines  # noqa: PLC0415
     from nodeagent.main import disk_space, join_client, join_server  # noqa: PLC0415 as above
+    from tiercast.common import clock, durations  # noqa: PLC0415 heavy from here on
 
     os.umask(0o077)  # all files created here are private to this user
     layout = _layout(directory)
@@ -213,8 +214,8 @@ def check(  # the options of one check
 
     Run this command before `init` or `join`. The command exits with code 1 if a check fails.
     """
-    from coordinator.host import clock  # noqa: PLC0415 as above
     from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above
+    from tiercast.common import clock  # noqa: PLC0415 as above
 
     request = check_machine.CheckOptions(
         _layout(directory).root,

@@ -14,13 +14,15 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, errors, limits, names
-from coordinator.host import disk, proxy_setting, settings, staging
+from coordinator import effects, names
+from coordinator.host import disk, proxy_setting, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
-from coordinator.support import backoff, http_proxy, redaction, wording
 from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
+from tiercast import errors
+from tiercast.common import backoff, limits, redaction, settings, wording
+from tiercast.connection import http_proxy
 
 KEY_FILE = "joining/server.key"
 LINE_FILE = "identity/line"

@@ -17,16 +17,17 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.artifacts import store
 from coordinator.hop import claims
-from coordinator.host import clock, disk, lock, machine_record, safe_files, settings, staging
+from coordinator.host import disk, lock, machine_record, safe_files, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import redaction, wording
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
 from nodeagent.supervision import memory_directory, stop_deadline
+from tiercast import errors
+from tiercast.common import clock, limits, redaction, settings, wording
 
 LEFT_FILE = "identity/left"
 """The file that records the coordinator's response to `server leave`. Once the file exists, the coordinator need

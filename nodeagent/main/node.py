@@ -13,11 +13,11 @@ import signal
 import anyio
 import anyio.abc
 
-from coordinator import errors, limits, role
+from coordinator import role
 from coordinator._former import loader
 from coordinator.config import active_references, core_params
 from coordinator.hop import driver, resolver
-from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings, ticks
+from coordinator.host import compatibility, disk, event_loop, logs, role_types, ticks
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import (
@@ -34,6 +34,8 @@ from nodeagent.supervision import (
     spec,
     state_links,
 )
+from tiercast import errors
+from tiercast.common import clock, limits, settings
 
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0

@@ -14,12 +14,14 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from coordinator import effects
-from coordinator.host import clock, event_loop, procfs
-from coordinator.support import program_messages, syscalls
+from coordinator.host import event_loop, procfs
+from coordinator.support import syscalls
 from nodeagent.basedrole import events
 from nodeagent.main import immortal, node
 from nodeagent.roles import process_params
 from nodeagent.supervision import ready_marks, spec
+from tiercast.api import program_messages
+from tiercast.common import clock
 
 MODULES = (
     "anyio._backends._asyncio",

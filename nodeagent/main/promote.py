@@ -8,8 +8,8 @@ import threading
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.host import clock, settings
+from tiercast import errors
+from tiercast.common import clock, settings
 
 WAIT_S = 120.0
 POLL_S = 0.25

@@ -17,14 +17,14 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import errors
 from coordinator.artifacts import release
-from coordinator.host import lock, procfs, settings
-from coordinator.support import wording
+from coordinator.host import lock, procfs
 from nodeagent.installer import install, launcher
 from nodeagent.main import install_service, leave_system, stop_server
 from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import memory_directory
+from tiercast import errors
+from tiercast.common import settings, wording
 
 SERVER = (
     *leave_system.DELETED,

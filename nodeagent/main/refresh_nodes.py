@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.config import long_stops
-from coordinator.host import clock
+from tiercast import errors
+from tiercast.common import clock, limits
 
 POLL_INTERVAL_S = 0.5
 NODE_S = limits.NODE_STOP_TIMEOUT_S + limits.READY_TIMEOUT_S

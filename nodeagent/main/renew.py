@@ -4,7 +4,8 @@ lifetime to pass.
 
 import click
 
-from coordinator.host import settings, yes_option
+from coordinator.host import yes_option
+from tiercast.common import settings
 
 
 @click.command()

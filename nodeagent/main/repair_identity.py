@@ -8,12 +8,12 @@ signature is valid.
 
 import msgspec
 
-from coordinator import errors
 from coordinator.hop import ledger
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs
 from coordinator.propagation import mirror
-from coordinator.support import redaction
 from coordinator.trust import authority, signing
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 JOINED = msgspec.json.Decoder(tuple[tuple[str, int], ...])
 _HINT = "restore identity/ from a backup, or join the server again"

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.config import findings, references
-from coordinator.host import clock, durations, set_option, settings, yes_option
-from coordinator.support import job_messages, program_messages, redaction, role_copies, units, wording
+from coordinator.config import references
+from coordinator.host import set_option, yes_option
+from coordinator.support import role_copies
+from tiercast import errors
+from tiercast.api import findings, job_messages, program_messages
+from tiercast.common import clock, durations, redaction, settings, units, wording
 
 if TYPE_CHECKING:
     from coordinator.propagation.protocol import server_status

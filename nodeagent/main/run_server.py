@@ -13,11 +13,11 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.hop import credentials, driver, resolver
-from coordinator.host import clock, disk, event_loop, lock, logs, proxy_setting, settings, ticks
+from coordinator.host import disk, event_loop, lock, logs, proxy_setting, ticks
 from coordinator.propagation.protocol import events, server_status
-from coordinator.support import redaction, syscalls, wording
+from coordinator.support import syscalls
 from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installer_launcher
 from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager
@@ -26,6 +26,8 @@ from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
 from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import child_setup, fork_client, launcher
+from tiercast import errors
+from tiercast.common import clock, redaction, settings, wording
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
 REFILL_S = 600.0  # between two attempts to complete the reserve of disk space

@@ -7,8 +7,9 @@ from typing import Any
 
 import click
 
-from coordinator import errors
-from coordinator.host import settings, yes_option
+from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.common import settings
 
 UNIT = "tiercast"
 _OPTIONS = (

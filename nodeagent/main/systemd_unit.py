@@ -8,8 +8,9 @@ import re
 
 import msgspec
 
-from coordinator import errors, limits
 from nodeagent.supervision import control_group
+from tiercast import errors
+from tiercast.common import limits
 
 MARK = "# Written by `tiercast server install`. Changes belong into `systemctl edit`, which keeps them."
 _SERVER = "# Server: "

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.host import closed_pipe, settings, unix_socket
-from coordinator.support import redaction
+from coordinator.host import closed_pipe, unix_socket
 from nodeagent.servershell.local import view_socket
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 AGAIN_S = 0.5
 _ASKS = {False: b'{"watch": "view"}\n', True: b'{"watch": "document"}\n'}

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import role
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 Place = tuple[str | int, ...]
 

@@ -1,6 +1,6 @@
-"""Makes the duration syntax of `coordinator.support.units` available under the names that role types import."""
+"""Makes the duration syntax of `tiercast.common.units` available under the names that role types import."""
 
-from coordinator.support import units
+from tiercast.common import units
 
 PATTERN = units.DURATION_PATTERN
 seconds = units.parse_duration_s

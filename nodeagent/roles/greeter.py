@@ -7,8 +7,9 @@ accepted.
 import anyio
 import anyio.abc
 
-from coordinator import limits, role
+from coordinator import role
 from nodeagent.roles import durations, greeter_params, ports
+from tiercast.common import limits
 
 WRITE_TIMEOUT_S = 5.0
 

@@ -8,7 +8,7 @@ import struct
 
 from coordinator import role
 from coordinator.host import procfs
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 

@@ -16,9 +16,8 @@ import pathlib
 
 import anyio
 
-from coordinator import effects, limits, role
+from coordinator import effects, role
 from coordinator.host import logs, program_problems, ticks
-from coordinator.support import redaction, wording
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,
@@ -38,6 +37,7 @@ from nodeagent.roles.programs import (
     watching,
 )
 from nodeagent.supervision import exits, machine, orphans, supervisor
+from tiercast.common import limits, redaction, wording
 
 DRIFT_INTERVAL_S = 10.0
 PROBLEM_INTERVAL_S = 10.0  # a failure that the next few attempts overcome is no problem

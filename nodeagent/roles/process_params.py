@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from coordinator import features, limits, role
+from coordinator import features, role
 from coordinator.config import artifact_references, long_stops, render_check
-from coordinator.support import units
 from nodeagent.roles import command_warnings, durations, placeholders, probe_params, secret_params
+from tiercast.common import limits, units
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)\})*")

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, features, limits, names, program
+from coordinator import features, names, program
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, prepared_body, subscriber
@@ -25,12 +25,14 @@ from coordinator.propagation.parent import authorization, publisher, requests
 from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.protocol import messages, objects, server_status
 from coordinator.propagation.transfer import encoding
-from coordinator.support import group_states
 from nodeagent.servershell import acks, events, placement, routing, server_ack
 from nodeagent.servershell.monitoring import status
 from nodeagent.servershell.restarts import running_set, scheduler
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts, worker_links
+from tiercast import errors
+from tiercast.api import group_states
+from tiercast.common import limits
 
 Input = protocol_events.Input | events.NodeInput
 Output = (

@@ -10,11 +10,12 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import expansion, model, topology
 from coordinator.hop import former_addresses
 from coordinator.host import logs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 RETRY_S = 5.0
 _LOG = logs.Log("servershell")

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import secret_references
 from coordinator.hop import streams
 from coordinator.propagation import revision_package
@@ -14,6 +14,7 @@ from coordinator.trust import peers
 from nodeagent.servershell import core
 from nodeagent.servershell.restarts import rotation, running
 from nodeagent.servershell.workers import node as worker_node
+from tiercast import errors
 
 
 class PeerInfoProvider:

@@ -6,11 +6,11 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, limits, names
+from coordinator import effects, names
 from coordinator.hop import claims
 from coordinator.host import logs, machine_record
 from coordinator.propagation.child import subscriber
-from coordinator.support import redaction
+from tiercast.common import limits, redaction
 
 STEP_S = 600.0
 _LOG = logs.Log("servershell")

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator import role as role_contract
 from coordinator.config import applications
 from coordinator.propagation.child import object_verifier
@@ -18,6 +18,7 @@ from nodeagent.servershell.restarts import joining, running, running_set
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
+from tiercast.common import limits
 
 _NO_EPOCH = names.Epoch(0, 0)
 _Nodes = Mapping[names.NodeName, node.Node]

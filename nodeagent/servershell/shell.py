@@ -18,7 +18,7 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, limits, names, role
+from coordinator import effects, names, role
 from coordinator.config import topology
 from coordinator.hop import (
     credentials,
@@ -30,14 +30,14 @@ from coordinator.hop import (
     streams,
     voter_links,
 )
-from coordinator.host import disk, logs, procfs, role_types, settings, ticks
+from coordinator.host import disk, logs, procfs, role_types, ticks
 from coordinator.propagation import mirror, operations, stopwatch
 from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as protocol_events
 from coordinator.propagation.transfer import encoding
-from coordinator.support import atomic_file, connection_errors, machine_facts, machine_metrics, measurements, redaction
+from coordinator.support import connection_errors, machine_metrics
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -75,6 +75,9 @@ from nodeagent.supervision import (
     server_time,
     spec,
 )
+from tiercast import errors
+from tiercast.api import machine_facts, measurements
+from tiercast.common import atomic_file, limits, redaction, settings
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"

@@ -7,15 +7,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.config import release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.host import logs
 from coordinator.propagation import interim
-from coordinator.support import redaction
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import releases, server_needs
 from nodeagent.servershell.upgrades import installation, upgrade
+from tiercast import errors
+from tiercast.common import redaction
 
 BUSY_S, IDLE_S = 0.5, 3.0
 AGAIN_S = 60.0  # between two attempts to install a version, for example on a full disk

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import role
 from coordinator.host import logs, safe_files
-from coordinator.support import wording
+from tiercast.common import wording
 
 _LOG = logs.Log("process")
 

@@ -23,7 +23,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.config import active_references, standby
 from coordinator.host import procfs, safe_files
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 FOLDER = "active"
 FOLLOWED = "active.json"

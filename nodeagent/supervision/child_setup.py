@@ -16,7 +16,8 @@ from collections.abc import Callable, Sequence
 
 from coordinator import effects
 from coordinator.host import safe_files
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast.common import redaction
 
 PR_SET_PDEATHSIG = 1
 _IOPRIO_WHO_PROCESS = 1

@@ -22,7 +22,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 PROC = pathlib.Path("/proc/self")
 SYSTEMD = pathlib.Path("/run/systemd/system")

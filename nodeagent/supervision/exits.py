@@ -10,7 +10,8 @@ import signal
 
 import msgspec
 
-from coordinator.support import atomic_file, program_messages
+from tiercast.api import program_messages
+from tiercast.common import atomic_file
 
 KEPT = 10
 OUTPUT_BYTES = 500

@@ -19,10 +19,10 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator import effects, limits
+from coordinator import effects
 from coordinator.host import logs, process_tree, procfs
-from coordinator.support import redaction
 from nodeagent.supervision import fork_protocol, launcher, output
+from tiercast.common import limits, redaction
 
 _LOG = logs.Log("servershell")
 IDLE_S = 30.0

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator.host import disk
-from coordinator.support import job_messages
+from tiercast.api import job_messages
 
 DIRECTORY = "jobs"
 REQUESTS_REMEMBERED = 256  # the coordinator repeats a request only until it has been confirmed

@@ -11,8 +11,9 @@ import os
 import pathlib
 from collections.abc import Iterator
 
-from coordinator.support import program_messages, redaction
 from nodeagent.supervision import log_index, log_writer
+from tiercast.api import program_messages
+from tiercast.common import redaction
 
 PAGE_BYTES = 128 * 1024  # each may take six in JSON, and an answer has room for 1 MiB
 PAGE_LINES = 4000

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import effects, limits
-from coordinator.support import backoff
+from coordinator import effects
+from tiercast.common import backoff, limits
 
 SIGTERM = 15
 SIGKILL = 9

@@ -7,7 +7,8 @@ Such an error rejects a change without stopping the running program, and the cha
 import errno
 import os
 
-from coordinator import errors, role
+from coordinator import role
+from tiercast import errors
 
 CODES = {
     **errors.LACKS,

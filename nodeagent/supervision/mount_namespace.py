@@ -21,7 +21,8 @@ from typing import NamedTuple
 
 from coordinator import effects
 from coordinator.host import safe_files
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast.common import redaction
 
 TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 these are the directories that are replaced
 KERNEL_INTERFACES = ("/dev", "/proc", "/sys")

@@ -27,8 +27,8 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import logs, process_tree, procfs, safe_files
-from coordinator.support import atomic_file, backoff, redaction
 from nodeagent.supervision import control_group, launcher, reaping, spec
+from tiercast.common import atomic_file, backoff, redaction
 
 MARK = "TIERCAST_NODE_DIRECTORY"
 ROLE_MARK = "TIERCAST_ROLE"

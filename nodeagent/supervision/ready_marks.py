@@ -13,8 +13,8 @@ import msgspec
 
 from coordinator import effects, names
 from coordinator.host import procfs
-from coordinator.support import atomic_file
 from nodeagent.supervision import orphans
+from tiercast.common import atomic_file
 
 FOLDER = "ready"
 PROGRESS = ".progress"

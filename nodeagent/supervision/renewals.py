@@ -18,9 +18,9 @@ import pathlib
 import msgspec
 from msgspec.structs import replace
 
-from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, memory_directory
 from nodeagent.supervision.active_state import Mode, ModeGrant, State
+from tiercast.common import atomic_file
 
 DISK_EVERY_S = 300.0
 """How often a message goes to the disk anyway. Only a write reveals an exceeded quota or a broken disk."""

@@ -1,6 +1,6 @@
 """Describes the unexpected exceptions of role types for users, without the names of exception classes."""
 
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 
 def describe_unexpected(error: BaseException) -> str:

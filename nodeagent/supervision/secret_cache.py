@@ -9,11 +9,12 @@ import os
 import pathlib
 import re
 
-from coordinator import errors, role
+from coordinator import role
 from coordinator.config import secret_references
 from coordinator.host import disk
 from coordinator.support import masking
 from coordinator.trust import secret_values
+from tiercast import errors
 
 DIRECTORY = "secrets/"
 KEY_FILE = "identity/secrets.key"

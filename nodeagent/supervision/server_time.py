@@ -16,8 +16,8 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import procfs
-from coordinator.support import atomic_file
 from nodeagent.supervision import active_state
+from tiercast.common import atomic_file
 
 FILE = "clock"
 TOLERANCE_S = 120.0

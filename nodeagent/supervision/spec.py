@@ -7,7 +7,7 @@ import pathlib
 import msgspec
 
 from coordinator import names
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 HAD_ADDRESS = "had-address"
 """An empty file in the folder of a worker process. It exists once the machine has had the address of that process."""

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 NAMES = ".names"
 _TARGET = re.compile(r"\./([^/]+)/\.")

@@ -12,8 +12,8 @@ import anyio.abc
 import msgspec
 
 from coordinator import effects
-from coordinator.support import redaction
 from nodeagent.supervision import machine
+from tiercast.common import redaction
 
 Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.Finished
 

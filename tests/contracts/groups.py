@@ -5,10 +5,10 @@ import pathlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from coordinator import errors
 from coordinator.store import port
 from coordinator.store.backends.raft import messages
 from tests.support import conditions, stock_group, stock_store, store_group
+from tiercast import errors
 
 Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager["Group"]]
 

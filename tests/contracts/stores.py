@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends import raft
 from tests.support import conditions, stock_group, stock_store, stock_writer, store_group, store_writer
+from tiercast import errors
 
 
 class Side(NamedTuple):

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors
 from coordinator.store.backends.raft import log
 from tests.contracts import defects, groups, machines, stores
 from tests.support import loop_disk
+from tiercast import errors
 
 pytestmark = [
     pytest.mark.anyio,

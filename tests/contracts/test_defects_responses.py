@@ -5,9 +5,9 @@ import pathlib
 
 import pytest
 
-from coordinator import errors
 from coordinator.store.backends.raft import client_calls
 from tests.contracts import defects, groups, stores
+from tiercast import errors
 
 pytestmark = [
     pytest.mark.anyio,

@@ -17,9 +17,9 @@ from typing import Any
 
 import pytest
 
-from coordinator import errors
 from coordinator.store import commands, mvcc, port
 from tests.support import etcd_cluster
+from tiercast import errors
 
 pytestmark = [pytest.mark.etcd, pytest.mark.anyio]
 

@@ -9,9 +9,10 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.store import commands, port
 from tests.contracts import backends
+from tiercast import errors
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 WAIT_S = 60.0

@@ -8,12 +8,13 @@ from typing import Any
 import anyio
 
 from coordinator import names, role
-from coordinator.host import clock, disk
+from coordinator.host import disk
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.roles import greeter_type, process_type
 from nodeagent.supervision import launcher
 from tests.integration import processes
 from tests.support import conditions
+from tiercast.common import clock
 
 CATALOGUE: role.Catalogue = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
 

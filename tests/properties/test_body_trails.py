@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import encoding, prefix_digest
+from tiercast import errors
 
 STEP = 8
 

@@ -9,12 +9,14 @@ import hypothesis
 import msgspec
 from hypothesis import strategies as st
 
-from coordinator import limits, names
-from coordinator.config import expansion, findings, model, reading, shape, topology, validation
+from coordinator import names
+from coordinator.config import expansion, model, reading, shape, topology, validation
 from coordinator.config.changes import diff, transition
 from coordinator.config.reading import empty_parts, json_text, yaml_text, yaml_values
 from coordinator.config.rules import change_rules
 from tests.support import builders
+from tiercast.api import findings
+from tiercast.common import limits
 
 SCALARS = st.none() | st.booleans() | st.integers(-5, 99_999) | st.floats(-9, 9) | st.text(max_size=6)
 JSON = st.recursive(

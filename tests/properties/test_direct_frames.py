@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors
-from coordinator.apitypes import frames
+from tiercast import errors
+from tiercast.api import frames
 
 LIMIT_BYTES = 4096
 numbers = st.integers(1, 2**63 - 1)

@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator.apitypes import base, holds
 from coordinator.mic.config import returning
 from tests.support import branches, mic_world
+from tiercast.api import base, holds
 
 Verb = base.Verb
 

@@ -13,7 +13,6 @@ import anyio.lowlevel
 import pytest
 from aetcd.rpc import rpc_pb2 as rpc
 
-from coordinator import limits
 from coordinator.api.etcd import service, watches
 from coordinator.domains import accounts
 from coordinator.mic.keyspace import quiet_ranges
@@ -21,6 +20,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import commands, history
 from tests.support import mic_world
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 STORIES, CHANGES = 20, 60

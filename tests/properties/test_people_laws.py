@@ -6,11 +6,11 @@ import anyio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from tests.support import people_world
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
 
 Verb = base.Verb
 WORDS, OTHER, MASTER, BRANCH = (

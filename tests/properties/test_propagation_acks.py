@@ -9,10 +9,11 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import ack_table, requests
 from coordinator.propagation.protocol import events, messages, split_acks
+from tiercast.common import limits
 
 SERVERS = [names.ServerId(f"s{number}") for number in range(4)]
 SERVER = st.sampled_from(SERVERS)

@@ -7,11 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 CLUSTER = names.ClusterId("c1")
 SIGNER = signing.Signer(CLUSTER, bytes([1]) * 32)

@@ -6,11 +6,12 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation import stopwatch
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime.relay import timed_relay
 from tests.security import cluster
+from tiercast.common import limits
 
 CHILDREN = {1: "n1", 2: "n2", 3: "p1"}
 ACK = st.tuples(

@@ -5,8 +5,8 @@ import math
 import hypothesis
 from hypothesis import strategies
 
-from coordinator.apitypes import kv
 from coordinator.cli.commands.keys.render import schedule, snapshot
+from tiercast.api import kv
 
 Selection = snapshot.Selection
 

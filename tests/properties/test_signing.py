@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import signing
+from tiercast import errors
 
 CLUSTER = names.ClusterId("c1")
 KINDS = st.sampled_from(["target", "record", "trust", "admission", "fresh"])

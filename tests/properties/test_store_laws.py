@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import limits
 from coordinator.store import commands, history, image, mvcc, port, watch
+from tiercast.common import limits
 
 SMALL = st.integers(-1, 12)
 ANY_INT = st.one_of(SMALL, st.integers(-(2**63), 2**64 - 1))

@@ -14,7 +14,7 @@ from coordinator import names
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.hop import ledger, streams
-from coordinator.host import compatibility, contexts, lock, settings
+from coordinator.host import compatibility, lock
 from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
 from coordinator.mic.state import keys as state_keys
 from coordinator.propagation import mirror, operations
@@ -44,6 +44,8 @@ from nodeagent.main import join_server, leave_system
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import orphans, spec
+from tiercast.common import settings
+from tiercast.connection import contexts
 
 CLUSTER, SERVER = names.ClusterId("cluster"), names.ServerId("server")
 KEY_PEM = ec.derive_private_key(7, ec.SECP256R1()).private_bytes(

@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator.support import units
 from tests.released import encodings, records, registry, releases, type_lines
+from tiercast.common import units
 
 ADDITIONS = releases.HERE / "additions"
 HOW_TO_ADD = (

@@ -13,8 +13,6 @@ from coordinator import effects
 from coordinator.api.http import answer_cache, forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers
-from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
-from coordinator.apitypes import frames as direct_frames
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.artifacts import release as artifact_release
@@ -22,13 +20,12 @@ from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy, kv_dumps
-from coordinator.client import api_client, https
 from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import bundle_forwarder, ledger
-from coordinator.host import backup_archive, contexts, machine_record, settings
+from coordinator.host import backup_archive, machine_record
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import reverts
 from coordinator.mic.outbox import failures as outbox_failures
@@ -80,15 +77,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import (
-    exec_messages,
-    format_number,
-    job_messages,
-    machine_facts,
-    measurements,
-    program_messages,
-    service_messages,
-)
+from coordinator.support import format_number
 from coordinator.trust import (
     authority,
     certificate_renewal,
@@ -118,6 +107,25 @@ from nodeagent.supervision import (
     server_time,
     spec,
 )
+from tiercast.api import (
+    backups,
+    base,
+    exec_messages,
+    job_messages,
+    kv,
+    machine_facts,
+    measurements,
+    people,
+    program_messages,
+    routes,
+    service_messages,
+    sessions,
+    stages,
+    views,
+)
+from tiercast.api import frames as direct_frames
+from tiercast.common import settings
+from tiercast.connection import api_client, contexts, https
 
 
 class Format(NamedTuple):

@@ -20,7 +20,7 @@ import msgspec
 from coordinator.api import openapi, statuses
 from coordinator.cli import exits
 from coordinator.cli import main as cli
-from coordinator.host import settings
+from tiercast.common import settings
 
 CONTRACT = ("coordinator.role", "coordinator.effects", "coordinator.names", "nodeagent.testing")
 GROUPS = ("nodeagent.roles", "tiercast.commands", "tiercast.server")

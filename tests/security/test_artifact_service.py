@@ -7,13 +7,13 @@ import time
 import anyio
 import pytest
 
-from coordinator import errors
 from coordinator.artifacts import admission, messages, store, transfer
 from coordinator.hop import credentials, serve, streams
 from coordinator.hop.artifacts import artifact_cache, download, replication, service
-from coordinator.host import clock
 from tests.security import cluster
 from tests.support import artifact_trees
+from tiercast import errors
+from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
 DATA = random.Random(0).randbytes(60_000)

@@ -12,14 +12,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import credentials, dial, link, serve
-from coordinator.host import clock
 from coordinator.propagation.protocol import messages
 from coordinator.store.backends.raft import listener, transport
 from coordinator.trust import authority, tls
 from tests.security import cluster, test_store_hostile_peers
 from tests.support import conditions
+from tiercast.common import clock, limits
 
 ADDRESS = "127.0.88.6"
 WAIT_S = 60.0

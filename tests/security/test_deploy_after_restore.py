@@ -4,8 +4,6 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator import limits
-from coordinator.apitypes import base, stages
 from coordinator.mic.backup import losses
 from coordinator.mic.rollout.actions import history_entries
 from coordinator.mic.rollout.reports import running_versions
@@ -15,6 +13,8 @@ from coordinator.store import commands
 from tests.support import granted_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import BROKEN, CANARY, files, settings, site
+from tiercast.api import base, stages
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

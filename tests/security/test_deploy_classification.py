@@ -5,10 +5,10 @@ import typing
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, routes, stages
 from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.request import deploy_rules, permissions
+from tiercast import errors
+from tiercast.api import base, routes, stages
 
 NOT_FOR_TEAMS = {
     "cfg": "upload diff prepare withdraw migrate confirm maintain end-maintenance freeze thaw compatibility upgrade "

@@ -4,7 +4,6 @@ start the waiting change of another team or of the platform.
 
 import pytest
 
-from coordinator.apitypes import base, secrets
 from coordinator.config import expansion
 from nodeagent.servershell.restarts import calls
 from tests.security.test_deploy_platform_changes import CALLING
@@ -12,6 +11,7 @@ from tests.security.test_deploy_scope import HURRIED, apply, steer, teams_with
 from tests.support import two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings
+from tiercast.api import base, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

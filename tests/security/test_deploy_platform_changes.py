@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-from coordinator.apitypes import base
 from coordinator.mic.rollout.planning import owed_releases, shared_holds
 from tests.security.test_deploy_scope import (
     ONLY_SIGNS,
@@ -19,6 +18,7 @@ from tests.security.test_deploy_scope import (
 )
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

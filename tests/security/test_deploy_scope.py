@@ -4,8 +4,6 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import artifacts, base, compatibility, jobs, people, programs, secrets, stages
 from coordinator.artifacts import pack, sources, store
 from coordinator.domains import sso
 from coordinator.hop.artifacts import artifact_cache, download
@@ -16,6 +14,8 @@ from coordinator.store import commands
 from tests.support import artifact_trees, granted_teams, mic_world, two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import CANARY, NIGHT, files, settings
+from tiercast.api import artifacts, base, compatibility, jobs, people, programs, secrets, stages
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -7,11 +7,12 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.api.direct import backend, leader, outgoing, server, session
-from coordinator.apitypes import base, frames, kv, people
 from coordinator.mic.keyspace import key_access
 from tests.support import conditions, direct_world, people_world
+from tiercast import errors
+from tiercast.api import base, frames, kv, people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.integration
 V = base.Verb

@@ -6,14 +6,15 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.api.direct import leader
-from coordinator.apitypes import base, frames, kv, people
 from coordinator.config import model
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.support import rate_limit
 from tests.support import builders, conditions, direct_world, people_world
+from tiercast import errors
+from tiercast.api import base, frames, kv, people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.integration
 V = base.Verb

@@ -5,12 +5,12 @@ import math
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api.direct import leader
-from coordinator.apitypes import base, kv, people
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import keys
 from tests.support import builders, people_world, store_group
+from tiercast import errors
+from tiercast.api import base, kv, people
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

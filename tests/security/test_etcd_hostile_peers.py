@@ -15,12 +15,12 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from bench import ports
-from coordinator import errors
 from coordinator.api.etcd import listener
 from coordinator.api.http import connections
-from coordinator.host import clock
 from coordinator.trust import authority, certificates
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
 ADDRESS = "127.0.0.1"

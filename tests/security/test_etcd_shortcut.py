@@ -8,9 +8,7 @@ import msgspec
 import pytest
 from aetcd.rpc import rpc_pb2
 
-from coordinator import limits
 from coordinator.api.etcd import client_certificates, http2, listener
-from coordinator.apitypes import base, kv, people
 from coordinator.config import model
 from coordinator.mic.state import keys
 from coordinator.store import commands
@@ -18,6 +16,8 @@ from coordinator.support import rate_limit
 from coordinator.trust import certificates
 from tests.contracts import backends
 from tests.support import builders, http2_client, people_world
+from tiercast.api import base, kv, people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

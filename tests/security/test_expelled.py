@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, servers
 from coordinator.mic import service
 from coordinator.mic.servers import unplaced
 from coordinator.propagation import operations
@@ -17,6 +16,7 @@ from coordinator.propagation.protocol import events, join_messages, messages
 from coordinator.trust import certificate_renewal, certificates, join_lines
 from tests.security import cluster, test_hop_proof
 from tests.support import mic_world
+from tiercast.api import base, servers
 
 KINDS = cluster.KINDS
 KEY = certificates.new_key()

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import reading
 from coordinator.config.reading import document
 from coordinator.mic.servers import enroll
@@ -22,6 +22,7 @@ from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import authority, certificates, signing, tls, tokens
 from tests.security import cluster
+from tiercast import errors
 
 EXAMPLES = settings(max_examples=60)
 MADE = cluster.Cluster()

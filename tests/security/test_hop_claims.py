@@ -7,7 +7,7 @@ import tracemalloc
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.host import logs
 from coordinator.propagation import convergence, mirror, operations
 from coordinator.propagation.parent import requests
@@ -16,6 +16,8 @@ from coordinator.propagation.transfer import chunks, encoding
 from coordinator.support import zstd
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
+from tiercast import errors
+from tiercast.common import limits
 
 KINDS = cluster.KINDS
 LONG = "x" * 300_000

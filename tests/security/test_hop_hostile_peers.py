@@ -14,15 +14,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import credentials, dial, driver, enrollment, link
-from coordinator.host import clock
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority, certificates, tls
 from nodeagent.servershell import core
 from tests.security import cluster
 from tests.support import conditions, idle_time
+from tiercast.common import clock, limits
 
 ADDRESS = "127.0.88.1"
 CLOSED_S = 10.0

@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import credentials, dial, link, serve
-from coordinator.host import clock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority
+from tiercast.common import clock, limits
 
 pytestmark = pytest.mark.anyio
 ADDRESS = "127.0.9.7"

@@ -7,7 +7,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import model
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
@@ -16,6 +16,7 @@ from coordinator.runtime.roles import mic_addresses
 from tests.security import cluster
 from tests.security.cluster import KINDS, sid
 from tests.support import mic_world
+from tiercast.common import limits
 
 MIC = events.Parent(names.ServerName("c1"), "10.1.0.11", limits.PORT_MIC)
 REFERRER = (MIC.address, limits.PORT_SHELL)

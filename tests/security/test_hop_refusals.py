@@ -2,10 +2,11 @@
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import events, messages
 from tests.security import cluster
+from tiercast.common import limits
 
 SHELL, SID = cluster.KINDS.SHELL, cluster.sid
 

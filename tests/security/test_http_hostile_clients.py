@@ -13,11 +13,12 @@ import anyio.abc
 import pytest
 
 from coordinator.api.http import connections, server
-from coordinator.apitypes import routes
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.security import cluster
 from tests.support import fake_mic
+from tiercast.api import routes
+from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
 

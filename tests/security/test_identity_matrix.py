@@ -7,13 +7,13 @@ without a row fails.
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, routes
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, service
 from coordinator.mic.request import context, permissions
 from coordinator.propagation.protocol import messages
 from tests.support import people_world
+from tiercast.api import base, routes
+from tiercast.api import people as apitypes_people
 
 pytestmark = pytest.mark.anyio
 

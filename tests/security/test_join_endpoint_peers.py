@@ -16,13 +16,14 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import credentials, enrollment, link, serve, streams
-from coordinator.host import clock
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages, objects, wire
 from coordinator.trust import authority, join_lines, passphrases, tls
 from nodeagent.main import join_client
+from tiercast import errors
+from tiercast.common import clock, limits
 
 ADDRESS = "127.0.90.1"
 WALL = clock.SystemClock().wall()

@@ -17,12 +17,14 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from coordinator.host import clock, contexts, disk, settings
+from coordinator.host import disk
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.runtime.store import control_socket
 from coordinator.trust import authority, join_lines, tls
 from nodeagent.main import control_client
 from tests.support import conditions, files_in_use
+from tiercast.common import clock, settings
+from tiercast.connection import contexts
 
 ADDRESS = "127.0.89.1"
 DEADLINE_S = 60.0

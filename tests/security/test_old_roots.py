@@ -13,10 +13,10 @@ from collections.abc import AsyncIterator, Callable
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.api.etcd import client_certificates, service
 from coordinator.hop import credentials, dial, driver, link, serve
-from coordinator.host import clock, disk
+from coordinator.host import disk
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import events, messages
 from coordinator.runtime import server_state
@@ -28,6 +28,8 @@ from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority, certificates, signing
 from tests.security import test_store_hostile_peers
 from tests.support import conditions, mic_world
+from tiercast import errors
+from tiercast.common import clock
 
 ADDRESS = "127.0.88.5"
 WAIT_S = 60.0

@@ -12,14 +12,14 @@ from typing import Any
 import aiohttp
 import pytest
 
-from coordinator import limits
 from coordinator.api.http import server
-from coordinator.apitypes import routes
 from coordinator.domains import accounts
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from coordinator.mic import service
 from coordinator.propagation.protocol import messages
 from tests.support import people_world
+from tiercast.api import routes
+from tiercast.common import clock, limits
 
 pytestmark = pytest.mark.anyio
 

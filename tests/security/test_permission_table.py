@@ -3,9 +3,10 @@
 import pytest
 
 from coordinator.api.http import server
-from coordinator.apitypes import base, routes
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from tests.support import fake_mic
+from tiercast.api import base, routes
+from tiercast.common import clock
 
 Permission = routes.Permission
 

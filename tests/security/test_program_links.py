@@ -12,10 +12,10 @@ import types
 
 import pytest
 
-from coordinator import effects, errors, role
+from coordinator import effects, role
 from coordinator.cli.commands.keys.render import output_file
 from coordinator.config import standby
-from coordinator.host import program_problems, safe_files, settings
+from coordinator.host import program_problems, safe_files
 from nodeagent import testing
 from nodeagent.main import clean, leave_system
 from nodeagent.roles import process_params, process_type
@@ -30,6 +30,8 @@ from nodeagent.supervision import (
     mount_namespace,
     shared_data,
 )
+from tiercast import errors
+from tiercast.common import settings
 
 pytestmark = pytest.mark.root
 USER = pwd.getpwnam("daemon")

@@ -4,13 +4,13 @@ import contextlib
 
 import pytest
 
-from coordinator import errors
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from coordinator.trust import peers
 from nodeagent.servershell.services import directory
 from tests.security import cluster
 from tests.unit.nodeagent.servershell import application_server
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 

@@ -13,10 +13,10 @@ import msgspec
 
 from bench import ports
 from coordinator import names
-from coordinator.host import clock
 from coordinator.store.backends.raft import messages, transport
 from coordinator.trust import authority, tls
 from tests.security import cluster
+from tiercast.common import clock
 
 ADDRESS = "127.0.88.3"
 CLOSED_S = 60.0

@@ -8,13 +8,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, model, topology
 from coordinator.propagation import convergence, master, mirror, operations, signed_revision
 from coordinator.propagation.protocol import objects, orders
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 from tests.simulation import checkers
+from tiercast.common import limits
 
 CLUSTER = names.ClusterId("simulated")
 ISSUED_AT = 1_700_000_000.0

@@ -10,9 +10,10 @@ from typing import Protocol
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, messages, versions, wire
 from tests.simulation import engine
+from tiercast.common import limits
 
 UNIX_DELAY_S = 0.0005
 

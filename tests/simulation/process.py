@@ -7,10 +7,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import ledger
 from coordinator.propagation.protocol import events, messages, split_acks
 from tests.simulation import checkers, disk, engine, network
+from tiercast.common import limits
 
 TICK_MIN_S = 0.001
 WALL_AT_START = 1_700_000_000.0

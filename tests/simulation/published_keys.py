@@ -6,7 +6,6 @@ against the store's history.
 
 import msgspec
 
-from coordinator import errors
 from coordinator.propagation.keys import (
     batch_signature,
     hash_tree,
@@ -19,6 +18,7 @@ from coordinator.propagation.keys import (
 )
 from coordinator.trust import signing
 from tests.simulation import engine
+from tiercast import errors
 
 CLUSTER = "cluster"
 SIGNER = signing.Signer(CLUSTER, bytes(32))

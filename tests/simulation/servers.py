@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from coordinator import effects, limits, names
+from coordinator import effects, names
 from coordinator.config import topology
 from coordinator.hop import ledger
 from coordinator.propagation import mirror
@@ -16,6 +16,7 @@ from nodeagent.servershell import core, events
 from nodeagent.supervision import machine
 from tests.simulation import coordinator_model, copies, disk, nodes, process
 from tests.simulation import roles as simulated_roles
+from tiercast.common import limits
 
 BOOTS_PER_START = 1 << 20
 RESTART_S = 2.0

@@ -10,9 +10,9 @@ import zoneinfo
 import msgspec
 import pytest
 
-from coordinator.support import job_messages
 from nodeagent.roles.jobs import planner, schedule
 from nodeagent.supervision import job_folder
+from tiercast.api import job_messages
 
 BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
 HOUR, DAY = 3600.0, 86400.0

@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator import limits
 from coordinator.store.backends.raft import liveness, messages
 from coordinator.store.backends.raft.disk import journal
 from tests.support import raft_world
+from tiercast.common import limits
 
 STEP_S = 0.05
 

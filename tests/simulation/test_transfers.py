@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator import limits
 from coordinator.artifacts import messages, transfer
 from tests.simulation import transfers
+from tiercast.common import limits
 
 FAULTS = (
     *("cut_line", "restart_coordinator", "restart_relay", "restart_server"),

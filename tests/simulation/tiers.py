@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ack_batch, ledger
 from coordinator.propagation import master, operations
@@ -14,6 +14,7 @@ from coordinator.propagation.protocol import events, messages
 from coordinator.runtime.relay import state_machine
 from nodeagent.basedrole import events as role_events
 from tests.simulation import coordinator_model, copies, disk, nodes, process
+from tiercast.common import limits
 
 POLL_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
 

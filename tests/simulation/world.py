@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params, model
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import requests
@@ -27,6 +27,7 @@ from tests.simulation import (
     servers,
     tiers,
 )
+from tiercast.common import limits
 
 POLL_S = 0.5
 QUIET = frozenset({"Heartbeat"})

@@ -16,9 +16,9 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator.host import clock
 from tests.soak import rounds, table
 from tests.support import installation, own_mounts, seeds
+from tiercast.common import clock
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PLAYED = ROOT / "build" / "soak"

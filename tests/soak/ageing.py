@@ -21,16 +21,15 @@ import msgspec
 from bench import disks, footprint
 from bench.chain import counters, servers
 from bench.demo import addresses, cleanup, cluster, story
-from coordinator import errors, limits
-from coordinator.apitypes import routes
 from coordinator.artifacts import store
-from coordinator.client import api_client, selection
-from coordinator.host import contexts, settings
 from coordinator.store.backends.raft.disk import snapshot
 from nodeagent.main import control_client
 from tests.soak import rounds
 from tests.support import conditions
-from tiercast import transport
+from tiercast import errors, transport
+from tiercast.api import routes
+from tiercast.common import limits, settings
+from tiercast.connection import api_client, contexts, selection
 
 HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.92.1")
 BRANCH, OFFLINE = (addresses.ServerAddress(f"b{n}-a", f"b{n}", f"127.0.93.{n}") for n in (1, 2))

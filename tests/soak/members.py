@@ -4,12 +4,12 @@ import pathlib
 import time
 
 from bench.demo import addresses, cluster
-from coordinator import errors
-from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import two_site_cluster as clusters
 from tests.soak import rounds
 from tests.support import store_page
+from tiercast import errors
+from tiercast.common import settings
 
 PLACES = {
     name: addresses.ServerAddress(name, "central", f"127.0.91.{number}")

@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable
 
 from bench.demo import cleanup
-from coordinator import errors
 from tests.soak import rounds
 from tests.support import conditions, outage_system
+from tiercast import errors
 
 SMALL = {"n2": 24}
 """The server whose disk is filled, and its size in MiB."""

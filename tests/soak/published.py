@@ -15,11 +15,11 @@ import subprocess
 
 import tiercast
 from bench.demo import addresses, cluster
-from coordinator import limits
-from coordinator.host import contexts
 from tests.integration import two_site_cluster
 from tests.soak import rounds
 from tests.support import etcd_cluster
+from tiercast.common import limits
+from tiercast.connection import contexts
 
 CENTRAL, NORTH = "127.0.65.", "127.0.66."
 COORDINATORS, BRANCH = ["c1", "c2", "c3"], ["n1", "n2"]

@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 
 from bench.demo import cluster
-from coordinator import errors
-from coordinator.host import clock
 from tests.integration import two_site_cluster as clusters
 from tests.soak import migrations, rounds
+from tiercast import errors
+from tiercast.common import clock
 
 _COMMAND = re.compile(r"tiercast ([a-z][^,;:`]*)")
 WEEK_S = 7 * 86400.0

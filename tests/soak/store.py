@@ -9,9 +9,9 @@ import os
 import pathlib
 import time
 
-from coordinator import errors
 from tests.soak import rounds
 from tests.support import store_faults
+from tiercast import errors
 
 SIZES = (3, 5, 3)
 FAULTS_S = 60.0

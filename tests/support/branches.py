@@ -9,8 +9,7 @@ import random
 
 import msgspec
 
-from coordinator import features, limits, names
-from coordinator.apitypes import base, stages
+from coordinator import features, names
 from coordinator.config import expansion, model
 from coordinator.mic.rollout.actions import controller
 from coordinator.propagation import operations
@@ -18,6 +17,8 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages, objects, restarts
 from nodeagent.servershell.restarts import deferral, owed_changes, planning, revert_timer
 from tests.support import builders, mic_world
+from tiercast.api import base, stages
+from tiercast.common import limits
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
 SERVERS = tuple(f"{site}{number}" for site in ZONES for number in (1, 2))

@@ -12,9 +12,10 @@ from playwright.async_api import async_playwright, expect
 
 from coordinator import names
 from coordinator.api.http import server
-from coordinator.apitypes import base, routes, views
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from tests.support import fake_mic
+from tiercast.api import base, routes, views
+from tiercast.common import clock
 
 CHROMIUM = shutil.which("chromium") or ""
 DISABLED_FEATURES = (

@@ -5,8 +5,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.config import core_params, model
+from tiercast.common import limits
 
 
 class Ready(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

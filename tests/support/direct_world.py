@@ -13,20 +13,20 @@ import anyio.from_thread
 import msgspec
 
 import tiercast
-from coordinator import limits
 from coordinator.api.direct import server as direct_server
 from coordinator.api.direct import standby as direct_standby
 from coordinator.api.http import server as http_server
-from coordinator.apitypes import frames, kv, people
-from coordinator.client.portable import runtimes
 from coordinator.hop import serve
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from coordinator.mic.kv import streams
 from coordinator.propagation.protocol import messages
 from coordinator.runtime.roles import direct_listener
 from coordinator.trust import authority, certificates, tls
 from tests.contracts import backends
 from tests.support import builders, mic_world, people_world, store_group
+from tiercast.api import frames, kv, people
+from tiercast.common import clock, limits
+from tiercast.connection.portable import runtimes
 
 HOST = "127.0.0.1"
 WITHIN_S = 15.0

@@ -4,8 +4,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import base, compatibility, problems, remote, routes, secrets, servers, upgrades
+from coordinator import names
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -19,6 +18,8 @@ from tests.support import (
     fake_mic_programs,
     fake_mic_views,
 )
+from tiercast.api import base, compatibility, problems, remote, routes, secrets, servers, upgrades
+from tiercast.common import limits
 
 ACTIVE = names.Version(1, 42)
 DIGEST = "d" * 64

@@ -1,6 +1,6 @@
 """Responses about artifacts for `fake_mic`."""
 
-from coordinator.apitypes import artifacts, base
+from tiercast.api import artifacts, base
 
 SHOP = artifacts.Artifact("shop/2", "c" * 64, 120, 3_000_000, "ann", 1_700_000_000.0, roles=2)
 NORTH = artifacts.SiteUse("north", {"running": 2}, {"downloading": 1}, "downloading 40%, about 3 min (shop/2)")

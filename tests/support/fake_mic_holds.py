@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import applications, base, holds, stages
+from tiercast.api import applications, base, holds, stages
 
 N7 = holds.Hold("maintenance", "n7", "", 1_700_007_200.0, 1_700_000_000.0, "ann", "new disk")
 NORTH = holds.Hold("freeze", "", "north", 1_700_010_800.0, 1_700_000_000.0, "ann", "stocktaking")

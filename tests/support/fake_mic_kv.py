@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from coordinator.apitypes import base, browsing, kv
+from tiercast.api import base, browsing, kv
 
 ITEM = kv.Item(key="/kv/app/leader", value="n1", create_revision=41, mod_revision=42, version=2, lease=7)
 LEASE = kv.Lease(lease=7, ttl_s=10.0, left_s=8.5, holder="admin")

@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, people, sso
+from tiercast.api import base, people, sso
 
 MADE = 1_700_000_000.0
 ISSUED = people.Issued(

@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, prepare
+from tiercast.api import base, prepare
 
 VERSION, BASE, DIGEST = names.Version(1, 43), names.Version(1, 42), "e" * 64
 HELD = prepare.Checked("n1", "north", "held")

@@ -3,8 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, bundles, jobs, programs, services
-from coordinator.support import program_messages
+from tiercast.api import base, bundles, jobs, program_messages, programs, services
 
 WALL = 1_700_000_000.0
 STATE = base.RoleView("web1", "process", "healthy", "ready", "r42", "", "")

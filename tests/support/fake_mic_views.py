@@ -5,8 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base, traces, views
-from coordinator.support import measurements
+from tiercast.api import base, measurements, traces, views
 
 ACTIVE = names.Version(1, 42)
 N1 = base.ServerView("n1", "north", "converged", "ready", "r42", True, "", None, roles=("web1", "web2"))

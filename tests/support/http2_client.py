@@ -9,10 +9,10 @@ import types
 import hpack
 from google.protobuf import wrappers_pb2
 
-from coordinator import errors
 from coordinator.api.etcd import grpc_server, health, http2, http2_server, json_gateway, listener
 from coordinator.api.etcd.http2 import encode_frame
 from tests.support import conditions
+from tiercast import errors
 
 TOKEN = "right"
 

@@ -12,7 +12,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from coordinator import names, role
-from coordinator.apitypes import base
 from coordinator.config import initial_document, model
 from coordinator.mic import service, startup
 from coordinator.mic.request import context
@@ -24,6 +23,7 @@ from coordinator.store import commands, port
 from coordinator.store.backends import memory
 from coordinator.trust import authority, passwords, signing, tokens
 from tests.support import builders, conditions
+from tiercast.api import base
 
 CLUSTER = names.ClusterId("acme")
 FIRST = names.ServerId("id-c1")

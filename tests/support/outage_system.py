@@ -21,10 +21,9 @@ from typing import Any, Self
 import msgspec
 
 from bench.demo import addresses, cluster, observe
-from coordinator import errors
-from coordinator.client import api_client, https
-from coordinator.host import contexts
 from tests.support import conditions, etcd_cluster, store_network
+from tiercast import errors
+from tiercast.connection import api_client, contexts, https
 
 SITES = {"c1": "central", "c2": "central", "c3": "central", "n1": "north", "n2": "north"}
 MICS = ("c1", "c2", "c3")

@@ -7,9 +7,9 @@ The outages are full disks, long packet loss, clock drift, and simultaneous powe
 import errno
 from collections.abc import Iterable
 
-from coordinator import errors
 from coordinator.store.backends.raft import disk_space, messages, proposal_queue
 from tests.support import old_disk_world, raft_world
+from tiercast import errors
 
 FULL_S = (0.5, 8.0)
 SILENT_S = (2.0, 8.0)

@@ -3,12 +3,12 @@
 import datetime as dt
 from typing import Any
 
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic import service
 from tests.support import builders, mic_world
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
 
 Verb = base.Verb
 WORDS = "correct horse battery"

@@ -2,10 +2,9 @@
 
 import msgspec
 
-from coordinator.apitypes import base, views
 from coordinator.mic import service
-from coordinator.support import measurements
 from tests.support import mic_world
+from tiercast.api import base, measurements, views
 
 
 async def read(world: mic_world.World, served: service.Mic, name: str) -> dict[str, float]:

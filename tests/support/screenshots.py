@@ -11,8 +11,8 @@ import sys
 import anyio
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, kv, secrets
 from tests.support import browser, mic_world, simulated_chain
+from tiercast.api import base, kv, secrets
 
 BRANCHES = 100
 STEP_S = 180  # if one screenshot takes longer than this, the script prints where it is stuck and exits

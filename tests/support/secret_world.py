@@ -5,13 +5,13 @@ import contextlib
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base, secrets
 from coordinator.config import model, secret_references
 from coordinator.host import role_types
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.trust import authority, certificates, secret_transfer, secret_values
 from tests.support import mic_world, people_world, shops
+from tiercast.api import base, secrets
 
 NAME = "db/north"
 

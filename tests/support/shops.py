@@ -4,12 +4,12 @@ import json
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, stages
 from coordinator.config import model
 from coordinator.mic import service
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import effective, messages, objects
 from tests.support import builders, mic_world
+from tiercast.api import base, stages
 
 Verb = base.Verb
 SERVERS = ("n1", "n2", "n3", "n4")

@@ -12,15 +12,15 @@ import re
 import msgspec
 import yaml
 
-from coordinator import limits, names
-from coordinator.apitypes import base, people, programs
+from coordinator import names
 from coordinator.config import applications, initial_document, topology
-from coordinator.host import clock, role_types
+from coordinator.host import role_types
 from coordinator.mic.request import context
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import by_application, effective, messages
-from coordinator.support import program_messages
 from tests.support import agent_status, mic_world
+from tiercast.api import base, people, program_messages, programs
+from tiercast.common import clock, limits
 
 EXAMPLE = pathlib.Path(__file__).with_suffix(".yaml")
 CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"

@@ -26,7 +26,7 @@ def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLAT
     start = top / "lib" / "any" / "coordinator" / "cli" / "start.py"
     start.parent.mkdir(parents=True)
     start.write_text(_MAIN.format(version=version, code=code))
-    client = pathlib.Path("coordinator/client/portable")
+    client = pathlib.Path("tiercast/connection/portable")
     shutil.copytree(
         release_builds.CHECKOUT / client,
         top / "lib/any" / client,

@@ -5,8 +5,9 @@ from typing import Any
 
 import yaml
 
-from coordinator.config import expansion, findings, model, reading
+from coordinator.config import expansion, model, reading
 from coordinator.host import role_types
+from tiercast.api import findings
 
 CATALOGUE = role_types.load()
 TEXT = """\

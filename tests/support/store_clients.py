@@ -16,9 +16,9 @@ from collections.abc import Sequence
 import msgspec
 
 from bench.store import service
-from coordinator import errors
 from coordinator.store import commands
 from tests.support import store_history as history
+from tiercast import errors
 
 KEYS = tuple(b"/r/%d" % number for number in range(5))
 MARKS = b"/n/"

@@ -16,12 +16,12 @@ import time
 import msgspec
 
 from bench.store import ours
-from coordinator import errors
 from coordinator.runtime.store import files, member_setup
 from coordinator.store import mvcc
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal, recovery
+from tiercast import errors
 
 HEAD = struct.Struct("<I")
 PLAN = "copies"

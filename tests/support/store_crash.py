@@ -17,7 +17,7 @@ from typing import Any
 import anyio
 
 from coordinator import names
-from coordinator.host import clock, disk, settings
+from coordinator.host import disk
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation.protocol import objects
 from coordinator.runtime import server_state
@@ -26,6 +26,7 @@ from coordinator.runtime.store import files, handover, member_setup
 from coordinator.store import commands, membership
 from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority
+from tiercast.common import clock, settings
 
 ACTS = (
     "fsync", "fdatasync", "pwritev", "pwrite", "write", "rename", "replace", "unlink", "rmdir", "mkdir", "ftruncate",

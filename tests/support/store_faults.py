@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import errors
 from tests.support import conditions, loop_disk, store_clients, store_moves, store_network
 from tests.support import store_history as history
+from tiercast import errors
 
 CLIENTS = 8
 PROGRESS_S = 60.0  # limit for the next acknowledged write after a fault; the machine may be busy

@@ -13,12 +13,12 @@ import sys
 import time
 
 from bench.store import counting, member, ours, service
-from coordinator import errors
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import client_calls
 from coordinator.store.backends.raft import member as raft_member
 from coordinator.store.backends.raft.disk import files
 from tests.support import store_copier
+from tiercast import errors
 
 
 class Fate:

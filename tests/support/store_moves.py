@@ -21,11 +21,12 @@ import msgspec
 
 from bench.store import group as groups
 from bench.store import ours
-from coordinator import errors, names
+from coordinator import names
 from coordinator.runtime.store import member_setup
 from coordinator.store.backends import raft
 from coordinator.trust import authority
 from tests.support import store_copier
+from tiercast import errors
 
 POLL_S = 0.05
 MOVE_S = 60.0

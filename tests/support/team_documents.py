@@ -2,8 +2,9 @@
 
 import json
 
-from coordinator.config import expansion, findings
+from coordinator.config import expansion
 from tests.support import source_documents
+from tiercast.api import findings
 
 TEXT = """
 schema: tiercast/2

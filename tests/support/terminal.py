@@ -14,14 +14,13 @@ from typing import Any, TextIO
 
 import msgspec
 
-from coordinator import errors
 from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers, problems
-from coordinator.apitypes import base, routes
 from coordinator.cli import main, session
-from coordinator.client import api_client
-from coordinator.host import contexts
 from tests.support import builders, fake_mic
+from tiercast import errors
+from tiercast.api import base, routes
+from tiercast.connection import api_client, contexts
 
 WALL_S = 1_790_000_000.0
 

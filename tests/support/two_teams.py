@@ -10,13 +10,13 @@ import msgspec
 import yaml
 
 from coordinator import names
-from coordinator.apitypes import base, stages
 from coordinator.config import applications, expansion, model
 from coordinator.mic.rollout.actions import controller
 from coordinator.mic.state import state
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import by_application, effective, messages, restarts
 from tests.support import mic_world
+from tiercast.api import base, stages
 
 SERVERS = ("north-a", "south-a")
 PROGRAMS = ("shop", "signs")

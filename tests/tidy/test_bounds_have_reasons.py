@@ -1,9 +1,9 @@
-"""Every constant of `coordinator.limits` says why: beside it, or at the head of its group."""
+"""Every constant of `tiercast.common.limits` says why: beside it, or at the head of its group."""
 
 import re
 
-from coordinator import limits
 from tests.tidy import tree
+from tiercast.common import limits
 
 LIMITS = tree.ROOT / "coordinator" / "limits.py"
 CONSTANT = re.compile(r"^([A-Z][A-Z0-9_]*)\b.*=")

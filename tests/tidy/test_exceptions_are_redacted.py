@@ -1,4 +1,4 @@
-"""What a caught exception says reaches people through `coordinator.support.redaction` alone: its own text may quote a
+"""What a caught exception says reaches people through `tiercast.common.redaction` alone: its own text may quote a
 secret.
 """
 
@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from tests.tidy import tree
 
 QUOTED_ON_PURPOSE = {
-    "coordinator/support/redaction.py": "it decides",
-    "coordinator/support/decoding.py": "it tells where the text ends, and nothing of it",
+    "tiercast/common/redaction.py": "it decides",
+    "tiercast/common/decoding.py": "it tells where the text ends, and nothing of it",
     "coordinator/config/": "findings quote the document, which every server may read and which holds no secrets",
     "coordinator/api/etcd/json_messages.py": "the client that sent the field is told what is wrong with it",
     "nodeagent/installer/": "it cannot import the product, and its errors name only files and addresses",

@@ -1,9 +1,9 @@
-"""Figures that the pages tell: each is a bound of `coordinator/limits.py`, and stands in the page as it is there."""
+"""Figures that the pages tell: each is a bound of `tiercast/common/limits.py`, and stands in the page as it is there."""
 
 import pytest
 
-from coordinator import limits
 from tests.tidy import tree
+from tiercast.common import limits
 
 MIB = 1024 * 1024
 DAY_S = 86400.0

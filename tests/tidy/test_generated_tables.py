@@ -13,15 +13,15 @@ import re
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api.responses import statuses
-from coordinator.apitypes import routes
 from coordinator.cli import exits
 from coordinator.propagation import operations
 from coordinator.support import metric_catalogue
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import params as job_params
 from tests.tidy import table_links, tree
+from tiercast import errors
+from tiercast.api import routes
 
 DOCS = tree.ROOT / "docs"
 OPERATIONS_PAGE = "design/protocol-operations.md"
@@ -143,7 +143,7 @@ def parameters(params, inherited=()):
 def problem_kinds():
     """Describe each constant of `apitypes.problems` other than the severities, from its docstring."""
     rows = []
-    for node, following in itertools.pairwise(tree.syntax(tree.ROOT / "coordinator/apitypes/problems.py").body):
+    for node, following in itertools.pairwise(tree.syntax(tree.ROOT / "tiercast/api/problems.py").body):
         if isinstance(node, ast.Assign) and isinstance(node.value, ast.Constant):
             kind, text = node.value.value, " ".join(following.value.value.split())
             critical, _, warning = text.removeprefix("Critical: ").partition("Warning: ")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from bench.propagation.report import growth_series, results
-from coordinator import errors
+from tiercast import errors
 
 OURS, THEIRS = "#0b6e4f", "#7d8ca3"
 

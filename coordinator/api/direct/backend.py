@@ -6,8 +6,8 @@ from typing import Protocol
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, kv
+from tiercast import errors
+from tiercast.api import base, kv
 
 
 class Feed(Protocol):

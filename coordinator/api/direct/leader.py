@@ -6,13 +6,13 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.api.direct import backend, shortcut
-from coordinator.apitypes import base, frames, kv, routes
 from coordinator.mic import dispatch, service
 from coordinator.mic.kv import single_keys, streams
 from coordinator.mic.request import context
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base, frames, kv, routes
 
 _V = base.Verb
 VERBS: Final = frozenset(

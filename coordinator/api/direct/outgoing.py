@@ -5,7 +5,7 @@ import collections
 from collections.abc import Callable
 
 from coordinator.api.etcd import budgets
-from coordinator.apitypes import frames
+from tiercast.api import frames
 
 TURNS = 64  # requests and batches of one connection in one iteration of the event loop: a few milliseconds
 COMBINED = 16  # frames in one write, so that the client starts while the coordinator prepares further ones

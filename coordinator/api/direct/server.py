@@ -10,14 +10,14 @@ import socket
 import ssl
 from collections.abc import Callable, Iterator
 
-from coordinator import errors, limits
 from coordinator.api.direct import backend, session
 from coordinator.api.etcd import budgets
-from coordinator.apitypes import frames
 from coordinator.hop import streams, tls_transport
 from coordinator.host import descriptors, logs
 from coordinator.mic.kv import limit_usage
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import frames
+from tiercast.common import limits, redaction
 
 SERVICE = streams.Service(frames.PREFACE, frames.REQUEST_BYTES, limits.HELLO_S)
 RECHECK_S = 2.0  # a stream without changes ends this long after its token

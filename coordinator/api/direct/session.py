@@ -18,12 +18,13 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.api.direct import backend, outgoing
 from coordinator.api.etcd import budgets
-from coordinator.apitypes import base, frames, kv
 from coordinator.host import logs
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base, frames, kv
+from tiercast.common import limits
 
 CALLS = 128  # in progress on one connection, without streams and waits
 CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls

@@ -5,11 +5,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import frames, kv
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.kv import single_keys
 from coordinator.store import commands
+from tiercast import errors
+from tiercast.api import frames, kv
 
 _INVALID: Final = (errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
 _decode_put: Final = msgspec.json.Decoder(frames.PutBody).decode

@@ -16,9 +16,8 @@ from typing import Final
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.api.direct import backend
-from coordinator.apitypes import base, frames, kv, routes
 from coordinator.config import model, upward_keys
 from coordinator.domains import accounts
 from coordinator.mic import dispatch
@@ -30,6 +29,9 @@ from coordinator.propagation.protocol import objects
 from coordinator.store import port
 from coordinator.support import rate_limit
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.api import base, frames, kv, routes
+from tiercast.common import limits
 
 DOCUMENT_S: Final = 0.5  # for accounts of the master domain, whose rights do not depend on the document
 _COUNTED: Final = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH, frames.STREAM})

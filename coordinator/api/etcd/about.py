@@ -5,12 +5,12 @@ from typing import Any, Final
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import refusals, service
 from coordinator.config import core_params, expansion, topology
 from coordinator.domains import accounts
 from coordinator.mic.state import membership
-from coordinator.support import endpoints
+from tiercast import errors
+from tiercast.common import endpoints, limits
 
 VERSION: Final = "3.4.31"
 """The version of the etcd API that Tiercast reports. Clients choose features by this version. For example,

@@ -12,11 +12,12 @@ from typing import Any, Final
 
 from cryptography import x509
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic.request import context as request_context
 from coordinator.propagation.protocol import objects
 from coordinator.trust import certificates, peers, tls, tokens
+from tiercast import errors
 
 AUTH_PROPERTY: Final = "x509_pem_cert"
 """The property of gRPC's auth context that holds the client certificate."""

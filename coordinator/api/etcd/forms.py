@@ -8,10 +8,10 @@ from typing import Any, Final
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator import limits
 from coordinator.api.etcd import ranges, refusals, spans
 from coordinator.mic.keyspace import key_access
 from coordinator.store import commands
+from tiercast.common import limits
 
 RELATIONS: Final = {
     rpc_pb2.Compare.EQUAL: commands.Relation.EQUAL,

@@ -20,15 +20,15 @@ import grpc.aio
 import msgspec
 from google.protobuf import message as protobuf
 
-from coordinator import errors, limits
 from coordinator.api.etcd import listener, refusals, service
-from coordinator.apitypes import base
 from coordinator.hop import parent_requests
 from coordinator.mic import service as mic_service
 from coordinator.propagation import operations
 from coordinator.propagation.keys import messages
 from coordinator.propagation.parent import requests
-from coordinator.support import endpoints
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import endpoints, limits
 
 METHODS = ("Put", "DeleteRange", "Txn")
 LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`

@@ -16,9 +16,10 @@ import grpc
 import msgspec
 from google.protobuf import message as protobuf
 
-from coordinator import errors, limits
 from coordinator.api.etcd import budgets, http2, http2_headers, http2_server, refusals
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.common import limits
 
 REQUEST_BYTES: Final = 2 * limits.KV_TXN_BYTES
 DETAIL_CHARACTERS: Final = 1000  # percent-encoding can make them twelve times as long

@@ -8,7 +8,6 @@ from typing import Any, Final, Protocol
 import anyio
 from aiohttp import hdrs, web
 
-from coordinator import errors, limits
 from coordinator.api.etcd import (
     budgets,
     client_certificates,
@@ -20,7 +19,9 @@ from coordinator.api.etcd import (
 )
 from coordinator.api.http import connections
 from coordinator.api.requests import bodies
-from coordinator.apitypes import routes
+from tiercast import errors
+from tiercast.api import routes
+from tiercast.common import limits
 
 JSON: Final = "application/json"
 _SERVER: Final = "tiercast"

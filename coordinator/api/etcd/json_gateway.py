@@ -12,7 +12,6 @@ import anyio.to_thread
 import grpc
 import msgspec
 
-from coordinator import errors
 from coordinator.api.etcd import (
     grpc_server,
     http_calls,
@@ -23,6 +22,7 @@ from coordinator.api.etcd import (
     service,
 )
 from coordinator.support import connection_errors
+from tiercast import errors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The path prefixes of the JSON API. Clients written for etcd 3.3 and older use the second and the third prefix."""

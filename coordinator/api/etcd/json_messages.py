@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from google.protobuf import descriptor, json_format
 
-from coordinator import errors
+from tiercast import errors
 
 STREAMED_BYTES: Final = 16 * 1024  # of one request of a stream: two keys as base64, and numbers
 ERROR_CHARACTERS: Final = 300  # the last ones: the field that is wrong

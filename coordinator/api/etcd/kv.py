@@ -7,13 +7,13 @@ from typing import Any
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors
 from coordinator.api.etcd import ranges, refusals, service, snapshot, spans, transactions
 from coordinator.domains import accounts
 from coordinator.mic.keyspace import transactions as keyspace_transactions
 from coordinator.mic.kv import operations
 from coordinator.mic.state import keys
 from coordinator.store import commands
+from tiercast import errors
 
 PLAIN_PUT_BYTES = 1024 * 1024  # a larger value may exceed a limit, which the transaction code checks
 

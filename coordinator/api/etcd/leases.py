@@ -8,11 +8,12 @@ from typing import Any
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import refusals, service, spans
-from coordinator.apitypes import kv
 from coordinator.mic.kv import leases, operations
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits
 
 
 async def grant(call: service.Call) -> Any:

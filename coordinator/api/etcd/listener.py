@@ -12,7 +12,6 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 from aiohttp import web
 
-from coordinator import errors, limits
 from coordinator.api.etcd import (
     about,
     client_hello,
@@ -30,12 +29,14 @@ from coordinator.api.etcd import (
 )
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
-from coordinator.apitypes import base
 from coordinator.host import descriptors
 from coordinator.mic import service as mic_service
 from coordinator.mic.kv import limit_usage
-from coordinator.support import redaction, tcp
+from coordinator.support import tcp
 from coordinator.trust import tls
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import limits, redaction
 
 _V = base.Verb
 _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Watch"

@@ -9,7 +9,7 @@ import prometheus_client
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import about, service
-from coordinator.apitypes import base
+from tiercast.api import base
 
 JSON: Final = "application/json"
 

@@ -10,9 +10,9 @@ from typing import Any, Final
 import grpc
 from aetcd.rpc import kv_pb2, rpc_pb2
 
-from coordinator import limits
 from coordinator.api.etcd import refusals, spans
 from coordinator.store import port
+from tiercast.common import limits
 
 PAIR_BYTES: Final = 64  # the most that protobuf adds to a key and its value
 _ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())

@@ -8,7 +8,7 @@ from typing import Final
 
 import grpc
 
-from coordinator import errors
+from tiercast import errors
 
 _CODE = grpc.StatusCode
 

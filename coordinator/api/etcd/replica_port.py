@@ -28,7 +28,7 @@ from coordinator.api.etcd import (
     service,
 )
 from coordinator.propagation.keys import grants, snapshot
-from coordinator.support import endpoints
+from tiercast.common import endpoints
 
 _NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")

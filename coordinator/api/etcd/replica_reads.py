@@ -18,12 +18,13 @@ import grpc
 import msgspec
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import ranges, refusals, service, spans, watches
 from coordinator.hop.keys import replica
 from coordinator.propagation.keys import grants, hash_tree, snapshot
 from coordinator.propagation.keys import history as key_history
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.common import limits
 
 _HEALTH_PROBE = spans.from_request_range(b"health", b"")
 """The key that `etcdctl endpoint health` reads. etcdctl reports success if the read works or permission is denied."""

@@ -15,7 +15,6 @@ import anyio
 import grpc
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.api.etcd import (
     client_certificates,
     forms,
@@ -25,11 +24,13 @@ from coordinator.api.etcd import (
     not_served,
     refusals,
 )
-from coordinator.apitypes import base
 from coordinator.host import logs
 from coordinator.mic import service as mic_service
 from coordinator.mic.request import context as request_context
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import limits
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"

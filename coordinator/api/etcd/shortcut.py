@@ -7,11 +7,11 @@ from typing import Any, Final
 import msgspec
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors
 from coordinator.api.etcd import client_certificates, grpc_server, ranges, service, spans
 from coordinator.mic.kv import single_keys
 from coordinator.store import commands, port
 from coordinator.support import connection_errors
+from tiercast import errors
 
 CREDENTIALS: Final = 256  # whose shortcuts are kept
 

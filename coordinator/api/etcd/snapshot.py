@@ -6,11 +6,11 @@ from typing import Final, Self
 
 import grpc
 
-from coordinator import errors
 from coordinator.api.etcd import refusals, spans
 from coordinator.mic.kv import operations
 from coordinator.mic.state import keys
 from coordinator.store import commands, port
+from tiercast import errors
 
 COMPARED_KEYS: Final = 2000  # by the ranges of one transaction: each becomes a condition in the store
 

@@ -10,10 +10,10 @@ from typing import Final
 import grpc
 import msgspec
 
-from coordinator import limits
 from coordinator.api.etcd import refusals
 from coordinator.mic.state import keys
 from coordinator.store import commands, port
+from tiercast.common import limits
 
 FROM_KEY: Final = b"\0"
 _END: Final = commands.prefix_end(keys.KV)

@@ -15,12 +15,13 @@ from typing import Any, Final
 import msgspec
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import forms, ranges, refusals, service, snapshot, spans, steps
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.kv import operations as kv_operations
 from coordinator.mic.state import keys
 from coordinator.store import commands, mvcc, port
+from tiercast import errors
+from tiercast.common import limits
 
 TRIES: Final = 8  # for leases that expire while the transaction is evaluated
 

@@ -17,11 +17,12 @@ import grpc
 import msgspec
 from aetcd.rpc import kv_pb2, rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import ranges, refusals, service, spans
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
 from coordinator.store import port
+from tiercast import errors
+from tiercast.common import limits
 
 WHOLE_STREAM: Final = -1  # the id in answers about the whole stream
 PART_BYTES: Final = 2 * 1024 * 1024  # with one more transaction of at most 1.5 MiB it is still below 4 MiB

@@ -16,8 +16,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
+from tiercast import errors
+from tiercast.api import base
 
 ANSWERS = 512
 ANSWERS_BYTES = 32 * 1024 * 1024

@@ -23,10 +23,11 @@ import anyio
 import msgspec
 from aiohttp import web
 
-from coordinator import effects, errors
-from coordinator.apitypes import views
+from coordinator import effects
 from coordinator.host import metrics
 from coordinator.support import metric_catalogue
+from tiercast import errors
+from tiercast.api import views
 
 VIEWERS = 600
 RING = 1_024

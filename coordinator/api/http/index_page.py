@@ -4,7 +4,7 @@ The page is the same for every client. The page reveals neither the Tiercast ver
 configuration.
 """
 
-from coordinator.apitypes import routes
+from tiercast.api import routes
 
 _TEXT = """\
 This is the web role of a Tiercast system. Open this address in a browser to use the web UI.

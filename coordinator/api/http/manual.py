@@ -4,7 +4,7 @@ import pathlib
 
 from aiohttp import hdrs, web
 
-from coordinator import errors
+from tiercast import errors
 
 PREFIX = "/docs/"
 FOLDER = pathlib.Path(__file__).parent.parent / "manual"

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 
 from aiohttp import hdrs, web
 
-from coordinator import errors
 from coordinator.support import states
+from tiercast import errors
 
 INDEX = "index.html"
 TABLES = "tables.js"

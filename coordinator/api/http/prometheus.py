@@ -10,13 +10,13 @@ from typing import TypeVar
 import msgspec
 from aiohttp import hdrs, web
 
-from coordinator import errors
 from coordinator.api.http import forwarding, session
 from coordinator.api.requests import parameters, selectors
 from coordinator.api.responses import problems
-from coordinator.apitypes import base, routes, views
 from coordinator.host import metrics
-from coordinator.support import measurements, metric_catalogue
+from coordinator.support import metric_catalogue
+from tiercast import errors
+from tiercast.api import base, measurements, routes, views
 
 _ROUTE = routes.BY_VERB[base.Verb.METRICS]
 _LIST = routes.BY_VERB[base.Verb.SERVERS]

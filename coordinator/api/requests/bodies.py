@@ -11,9 +11,10 @@ from collections.abc import Iterator
 import anyio
 from aiohttp import hdrs, web
 
-from coordinator import errors, limits
 from coordinator.api.requests import parameters
-from coordinator.apitypes import routes
+from tiercast import errors
+from tiercast.api import routes
+from tiercast.common import limits
 
 IN_FLIGHT_BYTES = 4 * limits.HTTP_BODY_BYTES  # a few administrators at once; the same is held once more as a request
 SMALL_BYTES = 64 * 1024  # for unauthenticated callers; the rest of the memory is for authenticated ones

@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.api.requests import parameters
-from coordinator.apitypes import base, routes, views
-from coordinator.host import durations
+from tiercast import errors
+from tiercast.api import base, routes, views
+from tiercast.common import durations, limits
 
 CURSOR_CHARACTERS = 400  # names of a site, a server and a node with separators
 

@@ -12,11 +12,10 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import base
-from coordinator.config import findings
 from coordinator.propagation.parent import requests
-from coordinator.support import decoding, redaction, wording
+from tiercast import errors
+from tiercast.api import base, findings
+from tiercast.common import decoding, limits, redaction, wording
 
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})

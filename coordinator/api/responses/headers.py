@@ -9,7 +9,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base, routes
+from tiercast.api import base, routes
 
 
 class ResponseHead(msgspec.Struct, frozen=True):

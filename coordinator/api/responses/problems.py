@@ -4,9 +4,9 @@ document never contains a stack trace.
 
 import msgspec
 
-from coordinator import errors
 from coordinator.api.responses import statuses
-from coordinator.apitypes import base, unsupported
+from tiercast import errors
+from tiercast.api import base, unsupported
 
 MEDIA_TYPE = "application/problem+json"
 TYPE_PREFIX = "urn:tiercast:problem:"

@@ -1,6 +1,6 @@
 """Maps each error code to an HTTP status, a title, and whether the client may retry.
 
-Every code in `coordinator.errors` must have an entry in `BY_CODE`. A code without an entry is a bug, and results in
+Every code in `tiercast.errors` must have an entry in `BY_CODE`. A code without an entry is a bug, and results in
 status 500.
 """
 

@@ -7,14 +7,14 @@ import urllib.parse
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, people
 from coordinator.cli import completion, exits, options, password_prompt, session
 from coordinator.cli.commands import program_files
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
 from coordinator.trust import tokens
+from tiercast import errors
+from tiercast.api import base, people
+from tiercast.connection import api_client
 
 PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"

@@ -10,15 +10,15 @@ from collections.abc import Mapping
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts
 from coordinator.artifacts import archives, byte_code, content, manifest, sources, store
 from coordinator.cli import artifact_transfer, completion, exits, options, session
 from coordinator.cli.output import artifact_text, printing
-from coordinator.client import api_client
 from coordinator.config import artifact_references
 from coordinator.host import yes_option
-from coordinator.support import redaction, units, wording
+from tiercast import errors
+from tiercast.api import artifacts
+from tiercast.common import redaction, units, wording
+from tiercast.connection import api_client
 
 PATH = artifact_transfer.PATH
 _ARCHIVES = (".tar", ".tgz", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst", ".zip", ".whl")

@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterator
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import people
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.support import new_file, redaction
+from coordinator.support import new_file
+from tiercast import errors
+from tiercast.api import people
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 AUDIT = f"{api_client.ADMIN}/audit"
 PAGE = 500

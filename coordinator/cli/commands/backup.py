@@ -9,14 +9,15 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import backups
 from coordinator.cli import artifact_transfer, exits, interrupts, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import backup_archive, command_group, passphrase_option, secret_input, yes_option
-from coordinator.support import new_file, redaction, units, wording
+from coordinator.support import new_file
 from coordinator.trust import passphrases
+from tiercast import errors
+from tiercast.api import backups
+from tiercast.common import redaction, units, wording
+from tiercast.connection import api_client
 
 PATH = f"{api_client.ADMIN}/backups"
 STDOUT = "-"

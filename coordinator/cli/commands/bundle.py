@@ -6,13 +6,14 @@ import tempfile
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import bundles
 from coordinator.cli import artifact_transfer, completion, exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
-from coordinator.support import bundle_file, new_file, redaction, units, wording
+from coordinator.support import bundle_file, new_file
+from tiercast import errors
+from tiercast.api import bundles
+from tiercast.common import redaction, units, wording
+from tiercast.connection import api_client
 
 PATH = f"{api_client.CFG}/bundles"
 

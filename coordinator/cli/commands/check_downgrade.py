@@ -4,10 +4,10 @@ import typing
 
 import click
 
-from coordinator.apitypes import compatibility
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
+from tiercast.api import compatibility
+from tiercast.connection import api_client
 
 _RELEASES = typing.get_args(compatibility.Release)
 

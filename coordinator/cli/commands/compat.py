@@ -3,12 +3,12 @@
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import compatibility
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import compatibility
+from tiercast.common import wording
+from tiercast.connection import api_client
 
 ROLES_LISTED = 20
 

@@ -5,12 +5,12 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.host import command_group, contexts, pem
+from coordinator.host import command_group
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client, contexts, pem
 
 CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
 
@@ -109,7 +109,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     Commands try the addresses in the order in which you give them. You can give the address of any server that runs
     a web role (type ws).
     """
-    from coordinator.client import https  # noqa: PLC0415 30 ms that nothing else here needs
+    from tiercast.connection import https  # noqa: PLC0415 30 ms that nothing else here needs
 
     console = session.current()
     chosen, _held = _select_context(console, name)
@@ -135,7 +135,7 @@ def set_ca(file: BinaryIO, name: str) -> int:
     The context is changed only if one of its servers presents a certificate that the new CA has signed. To read the
     CA certificate from standard input, use `-` as FILE.
     """
-    from coordinator.client import https  # noqa: PLC0415 as above
+    from tiercast.connection import https  # noqa: PLC0415 as above
 
     console = session.current()
     chosen, known = _select_context(console, name)

@@ -5,14 +5,14 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from coordinator import errors
-from coordinator.apitypes import base, programs
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.commands import status
 from coordinator.cli.output import condition_text, machine_text, printing, role_text
-from coordinator.client import api_client
-from coordinator.config import findings, selection
-from coordinator.host import durations
+from coordinator.config import selection
+from tiercast import errors
+from tiercast.api import base, findings, programs
+from tiercast.common import durations
+from tiercast.connection import api_client
 
 
 def _complete_server_or_role(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:

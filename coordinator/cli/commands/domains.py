@@ -6,14 +6,15 @@ import urllib.parse
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, people
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import admin
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.host import command_group, safe_files, settings, yes_option
-from coordinator.support import decoding, new_file, redaction, wording
+from coordinator.host import command_group, safe_files, yes_option
+from coordinator.support import new_file
+from tiercast import errors
+from tiercast.api import base, people
+from tiercast.common import decoding, redaction, settings, wording
+from tiercast.connection import api_client
 
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"

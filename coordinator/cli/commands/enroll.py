@@ -13,11 +13,12 @@ from collections.abc import Callable
 import click
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.cli import exits, options, session
-from coordinator.client import api_client
 from coordinator.host import yes_option
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 AGAIN_S = 30.0  # as for a change: the web role may restart during a request
 AGAIN_PAUSE_S = 1.0

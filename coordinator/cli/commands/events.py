@@ -10,13 +10,13 @@ from typing import Any, NoReturn
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import past_events, status
 from coordinator.cli.output import printing, releases
-from coordinator.client import api_client
 from coordinator.support import states
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.connection import api_client
 
 SILENCE_S = 40.0  # the server sends a heartbeat every 15 s
 AGAIN_S = 1.0

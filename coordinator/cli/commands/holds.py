@@ -8,14 +8,15 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import holds
 from coordinator.cli import completion, empty_list, exits, fleet, options, session, until
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.host import yes_option
-from coordinator.support import name_lists, wording
+from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import holds
+from tiercast.common import wording
+from tiercast.connection import api_client
 
 HEAD = ("KIND", "FOR", "UNTIL", "BY", "REASON")
 UNREACHED_LISTED = 20

@@ -12,14 +12,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import upgrades
 from coordinator.artifacts import content, release
 from coordinator.cli import artifact_transfer, exits, session
 from coordinator.cli.commands import enroll
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import upgrades
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 PATH = f"{api_client.CFG}/upgrade/release"
 

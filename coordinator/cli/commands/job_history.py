@@ -5,12 +5,12 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator.apitypes import jobs as api
 from coordinator.cli import exits, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.host import durations
-from coordinator.support import job_messages, wording
+from tiercast.api import job_messages
+from tiercast.api import jobs as api
+from tiercast.common import durations, wording
+from tiercast.connection import api_client
 
 HEAD = ("JOB", "RESULT", "SERVER", "STARTED", "DURATION", "TRIGGER", "DETAIL")
 

@@ -6,15 +6,17 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import jobs as api
 from coordinator.cli import completion, empty_list, exits, fleet, options, session
 from coordinator.cli.commands import job_history, queued_runs
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.config import findings, selection
-from coordinator.host import durations, yes_option
-from coordinator.support import job_messages, role_copies, wording
+from coordinator.config import selection
+from coordinator.host import yes_option
+from coordinator.support import role_copies
+from tiercast import errors
+from tiercast.api import findings, job_messages
+from tiercast.api import jobs as api
+from tiercast.common import durations, wording
+from tiercast.connection import api_client
 
 HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 

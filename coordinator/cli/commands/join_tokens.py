@@ -9,14 +9,13 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, servers, upgrades
 from coordinator.cli import completion, exits, install_line, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.config import findings
 from coordinator.host import command_group, yes_option
-from coordinator.support import backlog, name_lists
+from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import backlog, base, findings, servers, upgrades
+from tiercast.connection import api_client
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"

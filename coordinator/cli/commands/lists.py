@@ -8,13 +8,14 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
 from coordinator.cli.output import artifact_text, condition_text, machine_text, printing, role_text
-from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.support import conditions, group_states, states, wording
+from coordinator.support import conditions, states
+from tiercast.api import base, group_states, views
+from tiercast.common import wording
+from tiercast.connection import api_client
 
 _STRUCTURED = frozenset({"json", "yaml"})
 

@@ -8,13 +8,12 @@ private contexts file.
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, people
 from coordinator.cli import exits, options, password_prompt, session, sso_login
 from coordinator.cli.output import printing
-from coordinator.client import api_client
-from coordinator.host import contexts
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import base, people
+from tiercast.common import redaction
+from tiercast.connection import api_client, contexts
 
 LOGIN = f"{api_client.ADMIN}/login"
 FIRST_NAME = "admin"
@@ -200,6 +199,6 @@ def _is_selected_by_address(console: session.Session) -> bool:
 
 
 def _host(context: contexts.Context) -> str:
-    from coordinator.client import https  # noqa: PLC0415 loaded by then: the system has answered
+    from tiercast.connection import https  # noqa: PLC0415 loaded by then: the system has answered
 
     return https.parse_address(context.servers[0])[0]

@@ -12,13 +12,12 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, polling, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.support import program_messages
+from tiercast import errors
+from tiercast.api import program_messages, programs
+from tiercast.connection import api_client
 
 PAUSE_S = 0.5  # a program that prints continuously is polled twice per second
 WAIT_S = 6.0  # the server responds as soon as there is a new line

@@ -3,11 +3,11 @@
 import click
 import msgspec
 
-from coordinator.apitypes import problems
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import command_group
+from tiercast.api import problems
+from tiercast.connection import api_client
 
 
 @click.group(cls=command_group.Group)

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator.apitypes import views
 from coordinator.cli import application_filter, empty_list, exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import states
+from tiercast.api import views
+from tiercast.connection import api_client
 
 
 def fetch(console: session.Session, parameters: Mapping[str, object]) -> views.PastEventsView:

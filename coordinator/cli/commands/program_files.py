@@ -8,10 +8,11 @@ it atomically.
 import pathlib
 import shlex
 
-from coordinator import errors
-from coordinator.apitypes import people
-from coordinator.host import contexts, disk
-from coordinator.support import atomic_file
+from coordinator.host import disk
+from tiercast import errors
+from tiercast.api import people
+from tiercast.common import atomic_file
+from tiercast.connection import contexts
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
 _CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"

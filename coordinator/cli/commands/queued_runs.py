@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator.apitypes import jobs as api
 from coordinator.cli import exits, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
+from tiercast.api import jobs as api
+from tiercast.connection import api_client
 
 CANCEL = f"{api_client.CFG}/jobs/cancel"
 _NONE = "no run of the selected jobs is queued"

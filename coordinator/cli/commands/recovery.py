@@ -3,11 +3,11 @@
 import click
 import msgspec
 
-from coordinator.apitypes import backups, base
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing, status_summary
-from coordinator.client import api_client
 from coordinator.host import command_group
+from tiercast.api import backups, base
+from tiercast.connection import api_client
 
 PATH = f"{api_client.CFG}/recovery"
 

@@ -8,14 +8,15 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from coordinator import errors
-from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import long_stops, references, selection
-from coordinator.host import durations, yes_option
-from coordinator.support import states, wording
+from coordinator.host import yes_option
+from coordinator.support import states
+from tiercast import errors
+from tiercast.api import programs
+from tiercast.common import durations, wording
+from tiercast.connection import api_client
 
 POLL_S = 0.5
 FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one

@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import jobs, sparse
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import references, selection
-from coordinator.host import durations, set_option, yes_option
-from coordinator.support import job_messages, units, wording
+from coordinator.host import set_option, yes_option
+from tiercast import errors
+from tiercast.api import job_messages, jobs, sparse
+from tiercast.common import durations, units, wording
+from tiercast.connection import api_client
 
 RUNS = f"{api_client.CFG}/jobs/runs"
 RESULTS = f"{api_client.CFG}/jobs/results"

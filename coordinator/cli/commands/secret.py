@@ -16,14 +16,14 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, forecast, forecast_text, secrets
 from coordinator.cli import completion, exits, options, password_prompt, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import command_group
-from coordinator.support import redaction, wording
+from tiercast import errors
+from tiercast.api import base, forecast, forecast_text, secrets
+from tiercast.common import limits, redaction, wording
+from tiercast.connection import api_client
 
 SECRETS = "/api/admin/v1/secrets"
 GENERATED_CHARACTERS = limits.SECRET_GENERATED_CHARACTERS

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from coordinator import errors
 from coordinator.cli import completion, empty_list, exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import local_socket, service_requests
 from coordinator.config import selection
-from coordinator.support import service_messages
+from tiercast import errors
+from tiercast.api import service_messages
+from tiercast.connection import local_socket, service_requests
 
 HEAD = ("ROLE", "STATE", "ADDRESS", "PORT", "SERVER", "SITE", "TEMPLATE")
 

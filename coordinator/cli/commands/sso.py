@@ -6,14 +6,14 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import sso as api
 from coordinator.cli import exits, options, session, sso_login
 from coordinator.cli.commands import admin
 from coordinator.cli.output import printing
-from coordinator.client import api_client, https
-from coordinator.host import command_group, durations, pem, yes_option
-from coordinator.support import redaction
+from coordinator.host import command_group, yes_option
+from tiercast import errors
+from tiercast.api import sso as api
+from tiercast.common import durations, redaction
+from tiercast.connection import api_client, https, pem
 
 SSO = f"{api_client.ADMIN}/sso"
 CA_BYTES = 48 * 1024  # leaves space for the other settings in a request of 64 KiB

@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import applications, base
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session, token_rights
 from coordinator.cli.output import (
     application_text,
@@ -17,9 +15,11 @@ from coordinator.cli.output import (
     rollouts,
     status_summary,
 )
-from coordinator.client import api_client, waiting
-from coordinator.host import durations
 from coordinator.support import name_lists, states
+from tiercast import errors
+from tiercast.api import applications, base
+from tiercast.common import durations
+from tiercast.connection import api_client, waiting
 
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change

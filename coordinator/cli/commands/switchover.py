@@ -7,14 +7,14 @@ import urllib.parse
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import programs, views
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.host import durations
 from coordinator.support import role_copies
+from tiercast import errors
+from tiercast.api import programs, views
+from tiercast.common import durations
+from tiercast.connection import api_client
 
 POLL_S = 0.5
 

@@ -10,16 +10,15 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts, base, upgrades
 from coordinator.artifacts import archives, release
 from coordinator.cli import artifact_transfer, exits, options, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout, rollout_options
 from coordinator.cli.output import condition_text, plan_text, printing
-from coordinator.client import api_client
-from coordinator.config import findings
 from coordinator.host import command_group, yes_option
-from coordinator.support import redaction, wording
+from tiercast import errors
+from tiercast.api import artifacts, base, findings, upgrades
+from tiercast.common import redaction, wording
+from tiercast.connection import api_client
 
 PATH = f"{api_client.CFG}/upgrade"
 HEAD = ("SERVER", "STATE", "SITE", "VERSION", "OLD WORKERS", "DETAIL")

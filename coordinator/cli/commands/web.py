@@ -5,11 +5,11 @@ import webbrowser
 
 import click
 
-from coordinator import errors
-from coordinator.apitypes import sessions
 from coordinator.cli import exits, options, session
-from coordinator.client import api_client
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import sessions
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 LINK = "/session/link"
 

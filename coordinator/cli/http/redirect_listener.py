@@ -10,7 +10,7 @@ import socketserver
 import threading
 from collections.abc import Callable, Iterator
 
-from coordinator.apitypes import sso
+from tiercast.api import sso
 
 POLL_S = 0.05  # how long stopping the listener may take
 _RECEIVED = "Tiercast has received the response of the identity provider. Close this tab and return to your terminal."

@@ -3,10 +3,10 @@
 import collections
 from typing import NamedTuple
 
-from coordinator.apitypes import applications
 from coordinator.cli import session
 from coordinator.cli.output import printing, releases
-from coordinator.support import wording
+from tiercast.api import applications
+from tiercast.common import wording
 
 HEAD = ("RUNS", "STATE", "SITES", "NEXT", "WAITS FOR")
 SITES_NAMED = 10

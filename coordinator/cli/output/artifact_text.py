@@ -4,9 +4,9 @@ versions that roles run.
 
 from collections.abc import Mapping, Sequence
 
-from coordinator.apitypes import artifacts
 from coordinator.cli.output import printing
-from coordinator.support import units, wording
+from tiercast.api import artifacts
+from tiercast.common import units, wording
 
 _ORDER = (artifacts.RUNNING, artifacts.OFFLINE, artifacts.FELL_BACK)
 

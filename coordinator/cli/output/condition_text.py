@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coordinator.apitypes import base, programs, views
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.support import conditions, states
+from tiercast.api import base, programs, views
 
 HEAD = ("HEALTH", "PROGRESS", "PRESENCE")
 NOT_INSTALLED = "not installed"

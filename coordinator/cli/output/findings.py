@@ -2,11 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli.output import printing
-from coordinator.config import findings
 from coordinator.config.changes import rendering
+from tiercast import errors
+from tiercast.api import base, findings
 
 
 class InvalidError(errors.TiercastError):

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import base
 from coordinator.cli import session
-from coordinator.host import durations
-from coordinator.support import backlog, machine_facts, units, wording
+from tiercast.api import backlog, base, machine_facts
+from tiercast.common import durations, units, wording
 
 HEAD = ("OS", "UP", "LOAD", "FREE MEMORY", "FREE DISK", "CLOCK", "MEASURED")
 FRESH_S = 5.0

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import migration
 from coordinator.cli.output import printing
-from coordinator.client import migration_text
+from tiercast.api import migration
+from tiercast.connection import migration_text
 
 
 def page(view: migration.MigrationView, wall_s: float) -> Iterator[str]:

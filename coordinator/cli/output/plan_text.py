@@ -3,8 +3,8 @@
 import re
 import shlex
 
-from coordinator.apitypes import forecast
 from coordinator.cli import session
+from tiercast.api import forecast
 
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 _OF_LINES = {"    +": _GREEN, "    -": _RED, "    @": _CYAN}

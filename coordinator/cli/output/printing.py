@@ -16,8 +16,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.cli import session
-from coordinator.host import durations
-from coordinator.support import wording
+from tiercast.common import durations, wording
 
 GAP = "  "
 EMPTY = "-"

@@ -2,11 +2,10 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import base, problems
 from coordinator.cli import session
 from coordinator.cli.output import printing
-from coordinator.host import durations
-from coordinator.support import wording
+from tiercast.api import base, problems
+from tiercast.common import durations, wording
 
 SHOWN = 10
 HEAD = ("SEVERITY", "SITE", "FOR", "PROBLEM")

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator.apitypes import base, stages
 from coordinator.cli import session
 from coordinator.cli.output import printing
-from coordinator.support import wording
+from tiercast.api import base, stages
+from tiercast.common import wording
 
 HEAD = ("RELEASE", "STATE", "BY", "CHANGE", "RUNNING", "WAITING", "FAILED")
 SITES = 3  # that are named; more are counted

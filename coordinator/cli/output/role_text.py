@@ -2,11 +2,10 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import base, jobs, programs, views
 from coordinator.cli import session
 from coordinator.cli.output import condition_text, printing
-from coordinator.host import durations
-from coordinator.support import job_messages, program_messages
+from tiercast.api import base, job_messages, jobs, program_messages, programs, views
+from tiercast.common import durations
 
 SHOWN = 5
 uncoloured = session.strip_colours  # its location in release 0.2.0

@@ -1,9 +1,9 @@
 """Formats the progress line and the closing line of a rollout. Scripts read the beginning of the closing line."""
 
-from coordinator.apitypes import base, stages
 from coordinator.cli.output import printing
-from coordinator.host import durations
-from coordinator.support import states, wording
+from coordinator.support import states
+from tiercast.api import base, stages
+from tiercast.common import durations, wording
 
 
 def progress(view: base.RolloutView, elapsed_s: float) -> str:

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import stages
 from coordinator.cli import session, token_rights
 from coordinator.cli.output import printing, releases, rollouts
-from coordinator.support import wording
+from tiercast.api import stages
+from tiercast.common import wording
 
 HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
 IN_PROGRESS = frozenset({"running", "paused", "stopped"})

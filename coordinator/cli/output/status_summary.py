@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from coordinator.apitypes import base, holds
 from coordinator.cli.output import condition_text, machine_text, printing, problem_text, rollouts
-from coordinator.host import durations
-from coordinator.support import conditions, group_states, states, wording
+from coordinator.support import conditions, states
+from tiercast.api import base, group_states, holds
+from tiercast.common import durations, wording
 
 GROUPS_SHOWN = 3
 SITES_SHOWN = 20  # with more sites, the converged ones become one line

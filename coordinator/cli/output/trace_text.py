@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 
 from coordinator import program
-from coordinator.apitypes import traces
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.support import trace_context
+from tiercast.api import traces
 
 SITES = 20  # listed in the table; -o json has all
 _WORDS = {

@@ -11,7 +11,8 @@ import msgspec
 
 from coordinator import names
 from coordinator.config.changes import as_written, diff, renames
-from coordinator.support import name_lists, wording
+from coordinator.support import name_lists
+from tiercast.common import wording
 
 CHARACTERS = 200
 PATHS = 3  # of one role

@@ -28,7 +28,7 @@ from coordinator.config import (
     topology,
 )
 from coordinator.config.rules import change_rules
-from coordinator.support import wording
+from tiercast.common import wording
 
 States = Mapping[tuple[names.ServerName, names.RoleName], str]
 """The state of each reachable instance of a standby set, such as `active` or `synced`, by server and role."""

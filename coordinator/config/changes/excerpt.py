@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from coordinator import limits
 from coordinator.config.changes import as_written, diff, group_summary, rendering, text_changes, transition
+from tiercast.common import limits
 
 TEXTS_SHARE = 16  # part of the room that changed texts may take, so that roles are listed beside them
 GROUPS_SHARE = 16  # the same for the summaries of groups

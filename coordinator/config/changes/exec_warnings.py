@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from coordinator.config import core_params, exec_policy, expansion
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 def coordinator_exec_warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:

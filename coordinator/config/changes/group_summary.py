@@ -10,7 +10,7 @@ from typing import Literal
 import msgspec
 
 from coordinator.config.changes import diff, groups, renames, text_changes
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 EXAMPLES = 5  # names of one group
 VALUES = 8  # changed values of one group

@@ -7,7 +7,7 @@ from collections.abc import Container, Iterator
 
 from coordinator import names
 from coordinator.config import core_params, expansion, published_keys, references, upward_keys
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[names.ServerName]) -> Iterator[str]:

@@ -14,10 +14,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import model, topology
 from coordinator.config.changes import diff, renames
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import limits, wording
 
 UNSAID = -1
 """The API's default limit on removals: a change is rejected only if it removes most of a large system."""

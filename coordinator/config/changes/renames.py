@@ -10,7 +10,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import identities, secret_references
 from coordinator.config.changes import diff
-from coordinator.support import wording
+from tiercast.common import wording
 
 NAME = "name"
 """The path of the change that gives the old and the new name."""

@@ -9,7 +9,6 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator.config import findings
 from coordinator.config.changes import (
     as_written,
     diff,
@@ -19,7 +18,8 @@ from coordinator.config.changes import (
     text_rendering,
     transition,
 )
-from coordinator.support import redaction, wording
+from tiercast.api import findings
+from tiercast.common import redaction, wording
 
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
 ROLES = 40  # shown without --full

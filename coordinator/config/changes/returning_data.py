@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator.config import expansion, standby
 from coordinator.config.rules import change_rules
-from coordinator.support import wording
+from tiercast.common import wording
 
 Instances = frozenset[standby.Instance]
 Revision = Mapping[standby.Instance, Instances]

@@ -13,7 +13,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, identities, model, secret_references
 from coordinator.config.compiler import renamed_sites
-from coordinator.support import wording
+from tiercast.common import wording
 
 Former = Mapping[names.SiteName, tuple[names.SiteName, ...]]
 """The sites for which the source writes `former`, with the written value."""

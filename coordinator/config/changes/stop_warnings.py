@@ -3,10 +3,9 @@
 import collections
 from collections.abc import Iterator
 
-from coordinator import limits
 from coordinator.config import expansion, long_stops
 from coordinator.config.changes import diff
-from coordinator.support import wording
+from tiercast.common import limits, wording
 
 
 def long_timeout_warnings(old: expansion.Expanded, difference: diff.Difference) -> Iterator[str]:

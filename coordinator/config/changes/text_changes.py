@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator.config import artifact_references, model, secret_references
 from coordinator.config.changes import diff, groups, line_diff
-from coordinator.support import wording
+from tiercast.common import wording
 
 INLINE_BYTES = 60  # of a value that is shown in the line of its role
 NAMED = 3  # roles without a template in one heading

@@ -9,7 +9,7 @@ import unicodedata
 from collections.abc import Iterator, Sequence
 
 from coordinator.config.changes import text_changes
-from coordinator.support import wording
+from tiercast.common import wording
 
 LINES = 40  # of one text, unless everything is requested
 LINES_ALL = 200  # of all texts together

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import features, limits, names, role
+from coordinator import features, names, role
 from coordinator.config import (
     core_params,
     document_pair,
@@ -33,7 +33,7 @@ from coordinator.config.changes import (
     stop_warnings,
 )
 from coordinator.config.rules import change_rules, versions
-from coordinator.support import endpoints, wording
+from tiercast.common import endpoints, limits, wording
 
 Verdict = Literal["unchanged", "direct", "refused"]
 

@@ -8,8 +8,9 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator.config import applications, findings, maintenance_windows, model, rollout_settings
+from coordinator.config import applications, maintenance_windows, model, rollout_settings
 from coordinator.config.compiler import layout, source
+from tiercast.api import findings
 
 MAX_APPLICATIONS = 32  # each has its own part of the signed target and of an ack
 

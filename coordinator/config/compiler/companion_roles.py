@@ -8,10 +8,12 @@ so that a companion does not inherit the state directory of a removed role.
 import collections
 from collections.abc import Iterable, Mapping, Sequence
 
-from coordinator import limits, names
-from coordinator.config import expansion, findings, grants, identities, model
+from coordinator import names
+from coordinator.config import expansion, grants, identities, model
 from coordinator.config.compiler import counted_roles, grant_checks, layout, role_templates, source
 from coordinator.support import role_copies
+from tiercast.api import findings
+from tiercast.common import limits
 
 _Family = dict[str, layout.Role]
 """An anchor and its companions, by the short names with which they refer to each other."""

@@ -11,8 +11,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, findings, model
+from coordinator.config import core_params, model
 from coordinator.config.compiler import layout, listed_roles, running, source, type_names
+from tiercast.api import findings
 
 STAND_IN = "head-office"
 """The server that runs the coordinator if neither the document nor a running system names one."""

@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import findings
 from coordinator.config.compiler import layout, source
+from tiercast.api import findings
+from tiercast.common import limits
 
 _Copies = Mapping[layout.Role, Sequence[layout.Role]]
 

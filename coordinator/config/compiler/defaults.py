@@ -12,16 +12,9 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import (
-    core_params,
-    exec_policy,
-    findings,
-    initial_document,
-    model,
-    receivers,
-    rollout_settings,
-)
+from coordinator.config import core_params, exec_policy, initial_document, model, receivers, rollout_settings
 from coordinator.config.compiler import core_roles, layout, listed_roles, running, source
+from tiercast.api import findings
 
 _SECTIONS = frozenset({rollout_settings.ROLLOUT_LABEL, receivers.LABEL, *exec_policy.LABELS})
 """The labels of the master site that hold sections of the document, and therefore end with those sections."""

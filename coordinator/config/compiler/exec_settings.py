@@ -2,8 +2,9 @@
 
 import collections
 
-from coordinator.config import exec_policy, findings
+from coordinator.config import exec_policy
 from coordinator.config.compiler import counted_roles, layout, source
+from tiercast.api import findings
 
 
 def labels(

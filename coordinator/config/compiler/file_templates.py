@@ -15,7 +15,7 @@ import jinja2
 import msgspec
 
 from coordinator import names
-from coordinator.config import findings, references
+from coordinator.config import references
 from coordinator.config.compiler import (
     late_values,
     layout,
@@ -31,6 +31,7 @@ from coordinator.config.compiler import (
     template_warnings,
     values,
 )
+from tiercast.api import findings
 
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
 

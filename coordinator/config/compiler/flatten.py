@@ -13,14 +13,13 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator import role as role_api
 from coordinator.config import (
     applications,
     bandwidth,
     core_params,
     expansion,
-    findings,
     grants,
     maintenance_windows,
     model,
@@ -51,6 +50,8 @@ from coordinator.config.compiler import (
     unused_variables,
     values,
 )
+from tiercast.api import findings
+from tiercast.common import limits
 
 Path = findings.Path
 _Origins = origins.Origins  # from Python 3.14 on, a field hides the module of its name

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import limits
 from coordinator import role as role_api
 from coordinator.config import (
     admin_access,
@@ -19,7 +18,6 @@ from coordinator.config import (
     core_params,
     document_pair,
     expansion,
-    findings,
     grants,
     model,
     references,
@@ -27,6 +25,8 @@ from coordinator.config import (
     upward_keys,
 )
 from coordinator.config.compiler import layout, origins, parameters, placeholders, source, values
+from tiercast.api import findings
+from tiercast.common import limits
 
 Path = findings.Path
 _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_-]{{0,{limits.NAME_CHARACTERS - 1}}}")

@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.config import findings, model
+from coordinator import names
+from coordinator.config import model
 from coordinator.config.compiler import running, source
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import limits, wording
 
 SERVER_PATTERN = "{site}-{server}"
 ROLE_PATTERN = "{site}-{role}"

@@ -7,9 +7,9 @@ keeps its name in both cases, because the name identifies its data.
 import collections
 from collections.abc import Iterator, Mapping, Sequence
 
-from coordinator import limits
-from coordinator.config import findings
 from coordinator.config.compiler import layout, running, source, type_names
+from tiercast.api import findings
+from tiercast.common import limits
 
 Listing = tuple[layout.Server, findings.Path]
 """A server that lists a role, and the source path of the list item."""

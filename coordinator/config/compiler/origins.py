@@ -5,15 +5,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import (
-    bandwidth,
-    findings,
-    maintenance_windows,
-    networks,
-    public_addresses,
-    site_heartbeat,
-)
+from coordinator.config import bandwidth, maintenance_windows, networks, public_addresses, site_heartbeat
 from coordinator.config.compiler import layout, role_templates, source
+from tiercast.api import findings
 
 Path = findings.Path
 

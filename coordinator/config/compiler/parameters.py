@@ -9,8 +9,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import expansion, findings, references
+from coordinator.config import expansion, references
 from coordinator.config.compiler import placeholders
+from tiercast.api import findings
 
 PROGRAM_TYPES = frozenset(references.PROGRAMS)
 """The role types for which the server fills in the placeholders in commands, environment values and files."""

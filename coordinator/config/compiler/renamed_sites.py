@@ -15,8 +15,9 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import findings, model
+from coordinator.config import model
 from coordinator.config.compiler import layout, placeholders, running, source, values
+from tiercast.api import findings
 
 
 def with_former_names(document: source.SourceDocument, system: running.RunningSystemLookup) -> source.SourceDocument:

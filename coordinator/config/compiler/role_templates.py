@@ -5,9 +5,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import expansion, findings, model
+from coordinator.config import expansion, model
 from coordinator.config.compiler import parameters, source
+from tiercast.api import findings
+from tiercast.common import limits
 
 Templates = Mapping[str, source.SourceTemplate]
 _SETTINGS = tuple(name for name in model.Template.__struct_fields__ if name not in {"type", "params"})

@@ -15,8 +15,8 @@ from typing import Any
 import jinja2
 from jinja2 import nodes, runtime, visitor
 
-from coordinator import limits
 from coordinator.config.compiler import late_values, template_dialect, template_filters, template_values
+from tiercast.common import limits
 
 FILTERS = (
     *("abs", "b64decode", "b64encode", "bool", "capitalize", "count", "d", "default", "dictsort", "first", "float"),

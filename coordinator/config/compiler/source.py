@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.config import exec_policy, model, receivers
 from coordinator.config.grants import Grants
 from coordinator.config.model import describe
-from coordinator.support import units
+from tiercast.common import units
 
 Variables = Mapping[str, Any]
 Labels = Mapping[str, str]

@@ -5,8 +5,8 @@ import traceback
 
 import jinja2
 
-from coordinator.config import findings
 from coordinator.config.compiler import sandbox, template_values
+from tiercast.api import findings
 
 FAILURES = (jinja2.TemplateError, ArithmeticError, TypeError, ValueError, LookupError, AttributeError)
 """What the expressions of a template can raise."""

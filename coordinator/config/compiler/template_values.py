@@ -8,8 +8,8 @@ from typing import Any
 
 import jinja2
 
-from coordinator.config import findings
 from coordinator.config.compiler import template_warnings
+from tiercast.api import findings
 
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
 _FALSE = frozenset({"false", "no", "n", "off", "0"})

@@ -3,9 +3,9 @@
 import collections
 from collections.abc import Iterable, Iterator
 
-from coordinator import limits
-from coordinator.config import findings
 from coordinator.config.compiler import layout, placeholders, source
+from tiercast.api import findings
+from tiercast.common import limits
 
 
 class Usage:

@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
 from coordinator.config import expansion, model, references
 from coordinator.config.compiler import parameters, placeholders, source
+from tiercast.common import limits
 
 _ROLLOUT_DEFAULTS = {
     key: value

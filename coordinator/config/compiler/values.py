@@ -13,9 +13,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import findings, references, render_check
+from coordinator.config import references, render_check
 from coordinator.config.compiler import counted_roles, layout, parameters, placeholders, running, source
+from tiercast.api import findings
+from tiercast.common import limits
 
 Path = findings.Path
 Filler = placeholders.FillingComponent

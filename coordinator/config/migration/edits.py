@@ -4,8 +4,9 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params, expansion, model, topology
+from tiercast.common import limits
 
 SUFFIX = "-next"
 """The name suffix of a temporary role that stands in for another one during a migration."""

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import core_params, expansion
 from coordinator.config.migration import kinds
-from coordinator.support import endpoints
+from tiercast.common import endpoints
 
 Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 

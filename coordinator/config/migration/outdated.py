@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import admin_access, core_params, expansion, model, topology
-from coordinator.support import endpoints
+from tiercast.common import endpoints
 
 _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 

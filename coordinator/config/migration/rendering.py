@@ -4,7 +4,7 @@ import textwrap
 
 from coordinator.config.changes import rendering
 from coordinator.config.migration import steps
-from coordinator.support import wording
+from tiercast.common import wording
 
 INDENT = "    "
 

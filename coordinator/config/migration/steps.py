@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import document_pair, expansion, findings, model, networks, topology, validation
+from coordinator.config import document_pair, expansion, model, networks, topology, validation
 from coordinator.config.changes import data_sets, removal_guard, transition
 from coordinator.config.migration import (
     addresses,
@@ -29,6 +29,7 @@ from coordinator.config.migration import (
     takeovers,
 )
 from coordinator.config.rules import change_rules
+from tiercast.api import findings
 
 LESS = "split the change into smaller changes"
 STEPS = 64

@@ -13,11 +13,12 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors
-from coordinator.config import applications, findings, grants, model, yaml_output
+from coordinator.config import applications, grants, model, yaml_output
 from coordinator.config.compiler import source
 from coordinator.config.reading import empty_parts, positions, section_index
 from coordinator.config.reading.section_index import KEY, Files
+from tiercast import errors
+from tiercast.api import findings
 
 _Files = Sequence[tuple[str, str]]
 _MARGIN = 2

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import yaml_output
 from coordinator.config.reading import lost_comments, positions, section_index
+from tiercast import errors
 
 _MISSING: Final = object()
 _CONTAINERS: Final = frozenset(

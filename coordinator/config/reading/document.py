@@ -14,17 +14,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits, names, role
-from coordinator.config import (
-    findings,
-    grants,
-    model,
-    notation,
-    rollout_settings,
-    shape,
-    shape_hints,
-    validation,
-)
+from coordinator import names, role
+from coordinator.config import grants, model, notation, rollout_settings, shape, shape_hints, validation
 from coordinator.config.compiler import flatten, running, site_memo, source, upgrade
 from coordinator.config.reading import (
     document_stream,
@@ -36,7 +27,8 @@ from coordinator.config.reading import (
     variable_numbers,
 )
 from coordinator.config.rules import rollouts
-from coordinator.support import decoding
+from tiercast.api import findings
+from tiercast.common import decoding, limits
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 

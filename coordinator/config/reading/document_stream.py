@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator.config import findings
+from tiercast.api import findings
 
 _START = re.compile(r"^---(?=[ \t\n]|\Z)", re.MULTILINE)
 _CONTENT = re.compile(r"^(?!%|(?:---|\.\.\.)?[ \t]*(?:#|$))", re.MULTILINE)

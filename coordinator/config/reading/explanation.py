@@ -6,10 +6,12 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import expansion, findings
+from coordinator import names
+from coordinator.config import expansion
 from coordinator.config.compiler import parameters
 from coordinator.config.reading import document as document_reading
+from tiercast import errors
+from tiercast.api import findings
 
 _FIELDS = ("type", "like", "order", "group", "id", "enabled", "separate", "node", "interface")
 

@@ -9,8 +9,9 @@ import stat
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from coordinator import errors, limits
 from coordinator.config.reading import document
+from tiercast import errors
+from tiercast.common import limits
 
 STDIN = "-"
 ENDINGS = frozenset((".yaml", ".yml", ".json"))

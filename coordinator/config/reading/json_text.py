@@ -11,8 +11,8 @@ import json
 import re
 from typing import Any, NoReturn
 
-from coordinator import limits
 from coordinator.config.reading import document_stream, positions, scalars
+from tiercast.common import limits
 
 _HEAD = re.compile(r"(?:(?:---)?[ \t]*(?:#[^\n]*)?\n)*+[ \t]*(?=\{)")
 _QUOTED = re.compile(r'\{\s*["}]')

@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import findings
 from coordinator.config.reading import document_stream, json_text, positions, yaml_text, yaml_values
+from tiercast.api import findings
+from tiercast.common import limits
 
 _WHOLE = frozenset(("schema", "general", "roles", "structure"))
 """A file with all of these sections is a complete document rather than a part of one."""

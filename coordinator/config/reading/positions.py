@@ -5,7 +5,7 @@ A path that the text does not contain gets the position of its nearest ancestor 
 
 import msgspec
 
-from coordinator.config import findings
+from tiercast.api import findings
 
 
 class PositionNode(msgspec.Struct, frozen=True, gc=False):

@@ -7,8 +7,9 @@ YAML would turn the argument `010` into 10, the variable `+4930123` into 4930123
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from coordinator.config import findings, references
+from coordinator.config import references
 from coordinator.config.reading import variable_numbers
+from tiercast.api import findings
 
 _TEXTS = (
     *(f"{command}.*" for command in references.COMMANDS),

@@ -11,9 +11,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import findings, model, shape
+from coordinator.config import model, shape
 from coordinator.config.reading import empty_parts
+from tiercast.api import findings
+from tiercast.common import limits
 
 _STAND_INS: dict[str, Any] = {
     "schema": model.SCHEMA,

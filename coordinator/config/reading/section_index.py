@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors
-from coordinator.config import findings
 from coordinator.config.compiler import upgrade
 from coordinator.config.reading import document_stream, merge, positions
-from coordinator.support import decoding
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import decoding
 
 KEY = "applications"
 Files = tuple[tuple[str, str], ...]

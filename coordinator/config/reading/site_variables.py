@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import model
 from coordinator.config.reading import application_sections, section_index
 from coordinator.config.reading.section_index import KEY, Files
+from tiercast import errors
 
 Path = tuple[str, ...]
 """`sites.SITE.variables.NAME`, at the top level or below an application."""

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from coordinator.config import findings
+from tiercast.api import findings
 
 _OWNERS = ("site_templates", "sites", "servers", "roles", "applications")
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import yaml
 
-from coordinator import limits
 from coordinator.config.reading import scalars
+from tiercast.common import limits
 
 _Event = Any  # one of PyYAML's, whose stubs have no common base with anchor, tag and style
 _BREAKS = ("\x85", "\u2028", "\u2029")  # libyaml treats them as line ends

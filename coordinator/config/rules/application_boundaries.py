@@ -6,16 +6,9 @@ from collections.abc import Hashable, Iterable, Iterator
 from typing import NamedTuple
 
 from coordinator import names
-from coordinator.config import (
-    applications,
-    expansion,
-    findings,
-    model,
-    references,
-    secret_references,
-    topology,
-)
+from coordinator.config import applications, expansion, model, references, secret_references, topology
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 _Role = expansion.PlacedRole
 _SAME_APPLICATION = "move both templates into one application"

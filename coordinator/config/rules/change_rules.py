@@ -25,7 +25,7 @@ from coordinator.config import (
     references,
     taken_addresses,
 )
-from coordinator.support import wording
+from tiercast.common import wording
 
 Rule = Literal["D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "D11", "D12", "D13", "D14", "D15"]
 RULES: tuple[Rule, ...] = get_args(Rule)

@@ -7,9 +7,10 @@ warning, because that state may be temporary while an instance moves.
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, findings, references, standby
+from coordinator.config import expansion, references, standby
 from coordinator.config.rules import rule_input
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import wording
 
 
 def check_placement(judged: rule_input.Scope, collector: findings.Findings) -> None:

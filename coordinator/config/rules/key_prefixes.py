@@ -1,7 +1,8 @@
 """Validates the prefixes of the keys that servers write, and of those that roles use."""
 
-from coordinator.config import findings, model, published_keys, references, upward_keys
+from coordinator.config import model, published_keys, references, upward_keys
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 
 def check_no_overlap(scope: rule_input.Scope, collector: findings.Findings) -> None:

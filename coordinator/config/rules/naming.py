@@ -6,9 +6,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator import limits
-from coordinator.config import findings, model, references, second_schema, shape_hints
+from coordinator.config import model, references, second_schema, shape_hints
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
+from tiercast.common import limits
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _FQDN = re.compile(

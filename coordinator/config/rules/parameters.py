@@ -6,9 +6,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, pydantic_params, role
-from coordinator.config import expansion, findings, model, references, shape
+from coordinator import pydantic_params, role
+from coordinator.config import expansion, model, references, shape
 from coordinator.config.rules import change_rules, rule_input
+from tiercast.api import findings
+from tiercast.common import limits
 
 _NESTED = re.compile(r"\{(?<![$%{]\{)(?:address|port):[\w-]*(?:\{[\w:-]+\}[\w-]*)+\}")
 _TOKEN_SECRET = re.compile(r"tca_[0-9a-f]{12}_[0-9a-f]")

@@ -7,10 +7,11 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.config import core_params, findings, model, networks
+from coordinator import names
+from coordinator.config import core_params, model, networks
 from coordinator.config.rules import rule_input
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import limits, wording
 
 _MIC_COUNTS = (1, 3, 5)
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address

@@ -1,15 +1,8 @@
 """Static rules for sites with a private network: nothing outside such a site may depend on its addresses."""
 
-from coordinator.config import (
-    core_params,
-    expansion,
-    findings,
-    networks,
-    public_addresses,
-    references,
-    standby,
-)
+from coordinator.config import core_params, expansion, networks, public_addresses, references, standby
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 _HINT = "move the role to a site with a routed network, or remove `network: private`"
 

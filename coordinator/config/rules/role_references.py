@@ -5,8 +5,9 @@ An unresolved reference is not an error, because release 0.1.0 accepted any text
 release must remain valid.
 """
 
-from coordinator.config import expansion, findings, references
+from coordinator.config import expansion, references
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 _OWN_BRACES = "if the braces are part of the file's own syntax, set `placeholders: false` on the file"
 

@@ -4,18 +4,11 @@ import contextlib
 import zoneinfo
 from collections.abc import Iterator, Sequence
 
-from coordinator import errors
-from coordinator.config import (
-    applications,
-    expansion,
-    findings,
-    maintenance_windows,
-    model,
-    replica_sets,
-    rollout_settings,
-)
+from coordinator.config import applications, expansion, maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.config.rules import rule_input
-from coordinator.support import units
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import units
 
 
 def check_settings(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import expansion, findings, model, topology, unknown_parts
+from coordinator.config import expansion, model, topology, unknown_parts
+from tiercast.api import findings
 
 
 class Scope(msgspec.Struct, frozen=True):

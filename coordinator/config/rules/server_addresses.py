@@ -7,7 +7,6 @@ from coordinator.config import (
     admin_access,
     core_params,
     expansion,
-    findings,
     model,
     networks,
     public_addresses,
@@ -15,6 +14,7 @@ from coordinator.config import (
     topology,
 )
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 
 def check_public(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -1,9 +1,9 @@
 """Validates the bandwidth limits of sites."""
 
-from coordinator import limits
-from coordinator.config import bandwidth, findings
+from coordinator.config import bandwidth
 from coordinator.config.rules import rule_input
-from coordinator.support import units
+from tiercast.api import findings
+from tiercast.common import limits, units
 
 
 def check(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -3,8 +3,9 @@ role's own server, and the role's port must be free on the standby's server. Als
 takeover depends on the release (rule S18).
 """
 
-from coordinator.config import expansion, findings, references, standby
+from coordinator.config import expansion, references, standby
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 
 def check_standby_servers(judged: rule_input.Scope, collector: findings.Findings) -> None:

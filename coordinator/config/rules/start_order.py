@@ -8,8 +8,9 @@ import graphlib
 from collections.abc import Mapping, Sequence
 
 from coordinator import names
-from coordinator.config import expansion, findings, references
+from coordinator.config import expansion, references
 from coordinator.config.rules import rule_input
+from tiercast.api import findings
 
 
 def check(judged: rule_input.Scope, collector: findings.Findings) -> None:

@@ -15,7 +15,7 @@ import msgspec
 from coordinator import features, names, role
 from coordinator.config import core_params, document_keys, expansion, receivers, references, topology
 from coordinator.config.rules import change_rules
-from coordinator.support import wording
+from tiercast.common import wording
 
 _NEEDED_OFFLINE = frozenset({"applications"})
 

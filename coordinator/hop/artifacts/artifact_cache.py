@@ -13,11 +13,11 @@ from typing import Any
 import anyio
 import anyio.to_thread
 
-from coordinator import errors
 from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.hop.artifacts import download
 from coordinator.host import logs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 WORKERS = 2  # child processes at a time, so that one large artifact does not delay all others
 PACK_UNUSED_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of a download

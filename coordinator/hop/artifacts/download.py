@@ -11,11 +11,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.artifacts import content, messages, pack, store, transfer, worker
 from coordinator.hop import link, streams
 from coordinator.host import logs
-from coordinator.support import endpoints
+from tiercast import errors
+from tiercast.common import endpoints
 
 UNWRITTEN_S = 2.0
 """Small chunks are collected for this long, because the switch to a thread costs more than receiving one of them."""

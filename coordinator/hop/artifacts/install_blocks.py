@@ -10,8 +10,8 @@ import weakref
 import zlib
 from collections.abc import Iterator
 
-from coordinator import errors
 from coordinator.artifacts import release
+from tiercast import errors
 
 BLOCK_BYTES = 256 * 1024  # takes seconds on a slow line, and little is lost if the line fails
 

@@ -19,14 +19,15 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.artifacts import messages
 from coordinator.hop import enrollment, site_lines, streams
 from coordinator.hop.artifacts import artifact_cache, install_blocks, service
 from coordinator.host import logs
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import pacing, rate_limit, redaction
+from coordinator.support import pacing, rate_limit
 from coordinator.trust import connection_limit
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 ROOM = 32  # enough for the machines of several sites; further machines retry
 BLOCK_BYTES = install_blocks.BLOCK_BYTES

@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 import anyio
 
-from coordinator import errors
 from coordinator.artifacts import messages
 from coordinator.hop.artifacts import artifact_cache, download, service
+from tiercast import errors
 
 STALLED_S = 8.0  # a peer that has not made progress for this long is given up for now
 RETRY_S = 0.5

@@ -17,14 +17,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.artifacts import admission, messages, pack, store
 from coordinator.hop import site_lines, streams
 from coordinator.hop.artifacts import artifact_cache, download, turns
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
-from coordinator.support import pacing, redaction
+from coordinator.support import pacing
+from tiercast import errors
+from tiercast.common import redaction
 
 WAITING_S = 1.0
 DEMAND_S = 30.0  # a fetch continues this long after the last server has stopped waiting for it

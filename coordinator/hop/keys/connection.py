@@ -10,8 +10,8 @@ import time
 import typing
 from collections.abc import Callable
 
-from coordinator import errors
 from coordinator.hop import link, streams, tls_transport
+from tiercast import errors
 
 _HEADER_BYTES = streams.HEADER_BYTES
 

@@ -9,15 +9,16 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.hop import driver, streams
 from coordinator.hop.keys import connection, replica
 from coordinator.host import logs, ticks
 from coordinator.propagation import mirror
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import messages, receiver
-from coordinator.support import backoff, redaction
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import backoff, redaction
 
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.1, 3.0
 # The first connection to the coordinator is kept briefly, because the relay is usually just restarting.

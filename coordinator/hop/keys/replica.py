@@ -19,11 +19,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.hop.keys import journal
 from coordinator.host import logs
 from coordinator.propagation.keys import hash_tree, history, snapshot
-from coordinator.support import backoff, redaction
+from tiercast import errors
+from tiercast.common import backoff, redaction
 
 CONFIRMATION_SAVED_S = 60.0  # after a restart, the reported age is too high by at most this much
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.5, 5.0  # after a write has failed

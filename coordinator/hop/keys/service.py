@@ -17,15 +17,16 @@ from collections.abc import Callable, Collection, Iterator
 
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.hop import link, streams, tls_transport
 from coordinator.hop.keys import connection
 from coordinator.host import logs, ticks
 from coordinator.propagation import mirror
 from coordinator.propagation.keys import flow, messages, sender, snapshot
 from coordinator.propagation.protocol import objects
-from coordinator.support import redaction
 from coordinator.trust import peers
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 TICK_S = 2.0
 KEEPALIVE_S = 2 * limits.PUBLISHED_CONFIRM_S

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import driver, streams
 from coordinator.hop.outbox import pipe
 from coordinator.host import logs
@@ -15,7 +15,8 @@ from coordinator.propagation import mirror
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.outbox import messages
 from coordinator.propagation.protocol import events
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 _LOG = logs.Log("outbox")
 

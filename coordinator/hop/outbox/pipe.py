@@ -14,10 +14,10 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors
 from coordinator.hop import link, streams
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.outbox import messages, window
+from tiercast import errors
 
 KEEPALIVE_S = streams.OUTBOX.silent_s / 3
 PARENT_CHECK_S = 2.0

@@ -7,13 +7,12 @@ given to other content.
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts
 from coordinator.artifacts import release
-from coordinator.config import findings
 from coordinator.hop.artifacts import artifact_cache
 from coordinator.mic.request import context
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.api import artifacts, findings
 
 PREFIX = b"/private/artifacts/"
 

@@ -4,11 +4,11 @@ Also rejects a document that refers to a missing artifact.
 
 import anyio.to_thread
 
-from coordinator import errors
 from coordinator.config import artifact_references
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
+from tiercast import errors
 
 
 def _active_references(ctx: context.RequestContext) -> set[artifact_references.Reference]:

@@ -2,13 +2,14 @@
 
 import anyio.to_thread
 
-from coordinator import errors, program
-from coordinator.apitypes import artifacts, upgrades
+from coordinator import program
 from coordinator.artifacts import manifest, release
 from coordinator.config import release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, uploads
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import artifacts, upgrades
 
 UPLOAD = "build a release with `make dist`, and upload it with `tiercast upgrade upload FILE`"
 

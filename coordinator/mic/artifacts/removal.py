@@ -12,7 +12,7 @@ from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, releases, usage
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.support import wording
+from tiercast.common import wording
 
 _PIN = re.compile(re.escape(artifact_references.PINNED.encode()) + rb"([0-9a-f]{64})")
 

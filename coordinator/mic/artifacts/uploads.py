@@ -10,14 +10,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import artifacts, base, routes
 from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.config import artifact_references, topology
 from coordinator.hop.artifacts import artifact_cache, replication
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context, permissions
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import artifacts, base, routes
+from tiercast.common import limits, wording
 
 ANSWER_S = 5.0  # a request then reports the state, and the client repeats it
 PACK_BYTES = limits.ARTIFACT_BYTES + 2 * limits.ARTIFACT_MANIFEST_BYTES  # incompressible content grows slightly

@@ -12,14 +12,15 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 import anyio.to_thread
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import artifacts
+from coordinator import names
 from coordinator.config import applications, artifact_references, expansion, model
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
 from coordinator.propagation import convergence, server_facts
 from coordinator.propagation.protocol import by_application, messages
+from tiercast.api import artifacts
+from tiercast.common import limits
 
 UNKNOWN = Reference("unknown")
 

@@ -5,13 +5,13 @@ import collections
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import artifacts
 from coordinator.artifacts import pack, store, worker
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, removal, uploads, usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import artifacts
 
 _Waiting = tuple[str, str, str]
 """The site, the state and the detail text of a role that is waiting for an artifact."""

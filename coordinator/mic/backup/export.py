@@ -20,8 +20,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
-from coordinator.apitypes import artifacts, backups
+from coordinator import effects
 from coordinator.artifacts import store, worker
 from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import logs
@@ -29,8 +28,10 @@ from coordinator.mic.artifacts import catalogue, uploads
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import commands
-from coordinator.support import redaction
 from coordinator.trust import authority
+from tiercast import errors
+from tiercast.api import artifacts, backups
+from tiercast.common import redaction
 
 DIRECTORY = "backups"
 """The folder in the data directory that holds the snapshots and the increments of the backups in progress."""

@@ -8,7 +8,7 @@ Invariant: an artifact is accepted only if the catalogue or a signed document na
 import anyio
 import anyio.to_thread
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.artifacts import messages, worker
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.host import logs
@@ -17,7 +17,9 @@ from coordinator.mic.config import kept_source
 from coordinator.mic.request import context, server_requests, site_budget
 from coordinator.mic.secrets import records, revisions
 from coordinator.propagation import holdings, master, operations
-from coordinator.support import pacing, redaction
+from coordinator.support import pacing
+from tiercast import errors
+from tiercast.common import redaction
 
 CHECK_S = 2.0
 REPLICATION_S = 60.0  # the other coordinators get this long to provide an artifact over the local network

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import compatibility as apitypes
 from coordinator.config import model, topology
 from coordinator.host import compatibility
 from coordinator.mic.config import compiling, kept_source, running_system
@@ -19,6 +17,8 @@ from coordinator.mic.request import context
 from coordinator.mic.state import holds, keys, prefetch
 from coordinator.propagation import signed_revision
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.api import compatibility as apitypes
 
 _OF_0_2 = (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES)
 _OF_0_3 = (keys.ROLLOUT, keys.VOTES)

@@ -17,9 +17,11 @@ import anyio.to_process
 import anyio.to_thread
 import msgspec
 
-from coordinator import limits, role
-from coordinator.config import findings, model, reading
+from coordinator import role
+from coordinator.config import model, reading
 from coordinator.config.compiler import running
+from tiercast.api import findings
+from tiercast.common import limits
 
 INLINE_BYTES = 256 * 1024  # below this, parsing needs less memory than a child process
 _JINJA_TAG = re.compile(rb"\{[%{#]|\\[xuU\r\n]")

@@ -7,13 +7,11 @@ from collections.abc import Mapping, Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import (
     artifact_references,
     equivalence,
     expansion,
-    findings,
     model,
     reading,
     release_labels,
@@ -27,7 +25,9 @@ from coordinator.mic.config import active_grants, compiling, kept_source, recomp
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, findings
+from tiercast.common import wording
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it

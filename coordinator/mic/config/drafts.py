@@ -4,8 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, kv, views
+from coordinator import names
 from coordinator.config import model
 from coordinator.config import schema as document_schema
 from coordinator.mic.config import (
@@ -20,6 +19,8 @@ from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import base, kv, views
 
 DRAFTS_KEPT = 50
 DRAFT_BYTES = 2

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 import anyio.to_thread
 
-from coordinator import errors, features, names
+from coordinator import features, names
 from coordinator.config import core_params, maintenance_windows, topology
 from coordinator.config.changes import diff, transition
 from coordinator.config.reading import section_index
@@ -15,7 +15,8 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import messages, restarts
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 
 def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:

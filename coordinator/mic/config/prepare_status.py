@@ -11,8 +11,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import prepare
+from coordinator import names
 from coordinator.config import applications, model
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import membership, prepare_answers
@@ -20,6 +19,8 @@ from coordinator.mic.state import state as state_state
 from coordinator.propagation import master, operations
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import requests
+from tiercast import errors
+from tiercast.api import prepare
 
 POLL_INTERVAL_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first

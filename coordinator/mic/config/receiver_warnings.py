@@ -6,7 +6,7 @@ from coordinator.config.changes import transition
 from coordinator.mic.config import known_versions
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records
-from coordinator.support import wording
+from tiercast.common import wording
 
 RULE = "notify"
 

@@ -9,10 +9,11 @@ from collections.abc import Iterator
 import anyio.to_thread
 
 from coordinator import names
-from coordinator.config import expansion, findings, model
+from coordinator.config import expansion, model
 from coordinator.mic.config import compiling, kept_source, running_system
 from coordinator.mic.request import context
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import wording
 
 _File = tuple[names.RoleName, str]
 """The name of a role and of one of its files."""

@@ -6,13 +6,14 @@ from collections.abc import Iterator
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import problems
+from coordinator import names
 from coordinator.config import expansion, model, redundancy
 from coordinator.config.changes import transition
 from coordinator.config.reading import section_index
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import problems
 
 RULE = "redundancy"
 SUMMARY = "clients depend on a single server"

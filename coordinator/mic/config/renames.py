@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, features
+from coordinator import features
 from coordinator.config import expansion, identities, model, secret_references
 from coordinator.config.changes import removal_guard, site_renames, transition
 from coordinator.config.migration import steps
@@ -15,8 +15,9 @@ from coordinator.mic.config import earlier_roles, known_versions
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
-from coordinator.support import wording
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.common import wording
 
 RULE = "rename"
 LISTED = 3  # ambiguous renames in one error

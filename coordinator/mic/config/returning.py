@@ -9,11 +9,12 @@ from collections.abc import Collection, Mapping
 
 import anyio
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config.changes import transition
 from coordinator.config.rules import change_rules
 from coordinator.mic.request import context
 from coordinator.propagation import convergence, server_facts
+from tiercast.common import limits
 
 PATIENCE_S = limits.SILENT_S
 LINKED_AGAIN_S = 2 * limits.SILENT_S

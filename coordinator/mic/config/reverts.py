@@ -12,7 +12,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import expansion
 from coordinator.config.changes import diff, transition
 from coordinator.mic.config import document_source
@@ -20,7 +20,8 @@ from coordinator.mic.request import context
 from coordinator.mic.state import rollout_record
 from coordinator.propagation import role_states
 from coordinator.store import commands
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 KEY = b"/private/reverts"
 RULE = "failed_before"

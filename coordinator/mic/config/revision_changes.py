@@ -6,13 +6,15 @@ from collections.abc import Iterable
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import findings, model
+from coordinator import names
+from coordinator.config import model
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import chunks, keys, membership
 from coordinator.store import commands
+from tiercast import errors
+from tiercast.api import findings
 
 _SUMMARY = msgspec.msgpack.Decoder(change_summary.Summary)
 

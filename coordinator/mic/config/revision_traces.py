@@ -4,12 +4,12 @@ rollout has ended, shows how long each part of the rollout took.
 
 import msgspec
 
-from coordinator.apitypes import traces
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.propagation import convergence
 from coordinator.store import commands
 from coordinator.support import trace_context
+from tiercast.api import traces
 
 
 def start_operation(revision: int, caller: context.Caller, now: float) -> commands.Put:

@@ -4,12 +4,12 @@ import contextvars
 
 import anyio.to_thread
 
-from coordinator.apitypes import base, kv
 from coordinator.config import model
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
+from tiercast.api import base, kv
 
 REQUESTED_MODE = contextvars.ContextVar("requested_mode", default=compatibility.OFF)
 """The compatibility mode that the current request asks for."""

@@ -11,16 +11,16 @@ from collections.abc import Iterator, Mapping
 import anyio.to_thread
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import base
-from coordinator.config import core_params, expansion, findings, model, secret_references
+from coordinator import names
+from coordinator.config import core_params, expansion, model, secret_references
 from coordinator.config.changes import transition
 from coordinator.config.compiler import parameters
 from coordinator.mic.config import document_source, kept_source, renames
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
-from coordinator.support import wording
+from tiercast.api import base, findings
+from tiercast.common import limits, wording
 
 RULE, ROOT_RULE = "secrets", "root"
 

@@ -4,13 +4,14 @@ rollback undoes.
 
 import anyio.to_thread
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import application_parts, applications, release_labels
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
 from coordinator.mic.request import context, release_names, rollout_history, tracks
 from coordinator.mic.state.rollout_record import Record
+from tiercast import errors
+from tiercast.api import base
 
 
 async def differing_sections(one: kept_source.Texts, other: kept_source.Texts) -> frozenset[str]:

@@ -20,7 +20,7 @@ from coordinator.config.changes import diff, renames, transition, undone
 from coordinator.config.reading import application_sections
 from coordinator.mic.config import document_source, kept_source, plan, section_history
 from coordinator.mic.request import context, release_names, rollout_history, tracks
-from coordinator.support import wording
+from tiercast.common import wording
 
 LOOKED_AT = 5  # each further revision is one more document to read
 PASSED = 20  # rotations and upgrades that the search looks past, in addition

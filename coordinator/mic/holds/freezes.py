@@ -8,12 +8,13 @@ start it after the freeze.
 
 from collections.abc import Iterator, Mapping
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import core_params, model, topology
 from coordinator.config.changes import diff, transition
 from coordinator.mic.request import context
 from coordinator.mic.state import holds
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 NAMED = 3
 _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout")

@@ -7,14 +7,17 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import holds as apitypes_holds
-from coordinator.config import findings, topology
+from coordinator import names
+from coordinator.config import topology
 from coordinator.mic.request import change_events, context, health
 from coordinator.mic.state import holds, keys, membership, records
 from coordinator.propagation import mirror, signed_revision
 from coordinator.store import commands
 from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.api import holds as apitypes_holds
+from tiercast.common import limits
 
 CHECK_INTERVAL_S = 1.0
 KIND = "hold"

@@ -4,15 +4,16 @@ import itertools
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import jobs
+from coordinator import names
 from coordinator.config import references
 from coordinator.mic.jobs import servers
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, program_output
 from coordinator.mic.state import job_history
 from coordinator.store import commands
-from coordinator.support import job_messages
+from tiercast import errors
+from tiercast.api import job_messages, jobs
+from tiercast.common import limits
 
 JOBS_AT_ONCE = 50  # in one transaction or scan; a history usually has less than 40 KB
 

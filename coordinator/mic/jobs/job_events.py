@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from coordinator import names
-from coordinator.apitypes import views
 from coordinator.config import applications, topology
 from coordinator.mic.request import context
 from coordinator.mic.state import event_log, kept_events, records
 from coordinator.mic.views import past_events
 from coordinator.store import commands
+from tiercast.api import views
 
 
 async def commit(

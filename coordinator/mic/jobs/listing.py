@@ -5,13 +5,13 @@ from collections.abc import Iterator
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import jobs, programs
 from coordinator.config import job_parameters, selection
 from coordinator.mic.jobs import history, servers
 from coordinator.mic.programs import describe, role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
-from coordinator.support import job_messages, measurements, metric_catalogue
+from coordinator.support import metric_catalogue
+from tiercast.api import job_messages, jobs, measurements, programs
 
 PAGE = 1_000
 REFRESH_S = 3.0  # a server that takes longer is shown with its last known state

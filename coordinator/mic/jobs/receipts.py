@@ -5,11 +5,11 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import bundles as api
 from coordinator.mic.jobs import history, servers
 from coordinator.mic.request import context
 from coordinator.mic.servers import bundles
-from coordinator.support import job_messages
+from tiercast.api import bundles as api
+from tiercast.api import job_messages
 
 
 async def record_receipt(

@@ -9,8 +9,7 @@ from collections.abc import Collection, Sequence
 import anyio.abc
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, jobs, routes
+from coordinator import names
 from coordinator.config import applications
 from coordinator.domains import requesters
 from coordinator.mic.config import active_grants
@@ -20,7 +19,9 @@ from coordinator.mic.request import context, permissions, visibility
 from coordinator.mic.state import job_table
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.store import commands
-from coordinator.support import job_messages, wording
+from tiercast import errors
+from tiercast.api import base, job_messages, jobs, routes
+from tiercast.common import wording
 
 EXPIRED = "expired"
 

@@ -11,15 +11,15 @@ import collections
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 
-from coordinator import errors
-from coordinator.apitypes import jobs
 from coordinator.config import job_parameters, references
 from coordinator.mic.jobs import run_queue, servers
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
-from coordinator.support import job_messages, wording
+from tiercast import errors
+from tiercast.api import job_messages, jobs
+from tiercast.common import wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
 WAIT_S = 2.0

@@ -11,7 +11,7 @@ from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import job_table
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
-from coordinator.support import job_messages
+from tiercast.api import job_messages
 
 PARAMETERS_SINCE = 5
 _NO_PARAMETERS = "its version of Tiercast has no job parameters"

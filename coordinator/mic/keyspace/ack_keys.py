@@ -10,8 +10,8 @@ import collections
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from coordinator import errors
 from coordinator.store import port, tree, watch
+from tiercast import errors
 
 PREFIX: Final = b"/acks/"
 EVENTS_KEPT: Final = 50_000  # a few rollouts to the largest system, about 40 MB

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 
 import anyio
 
-from coordinator import errors, limits
+from tiercast import errors
+from tiercast.common import limits
 
 RESPONSES_PER_S = 5_000  # more than a web role can send
 RESPONSE_BYTES_PER_S = 32 * 1024 * 1024

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from coordinator import limits
 from coordinator.mic.state import key_history
 from coordinator.store import commands, port
+from tiercast.common import limits
 
 
 class Slot(msgspec.Struct, frozen=True, order=True, gc=False):

@@ -19,11 +19,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.mic.keyspace import history_index
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
-from coordinator.support import key_names
+from tiercast import errors
+from tiercast.common import key_names, limits
 
 REVOCATION_KEPT_S: Final = 60.0  # the store's watch reports the deletions long before
 _KEY: Final = operator.attrgetter("key")

@@ -7,13 +7,13 @@ domain>/`. The prefixes of two domains never overlap.
 
 import base64
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from coordinator.domains import accounts, scopes
 from coordinator.mic.keyspace import ack_keys
 from coordinator.mic.state import keys
 from coordinator.store import port
-from coordinator.support import key_names, redaction
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import key_names, limits, redaction
 
 AREA = "kv"
 STATUS_AREA = base.Verb.STATUS.partition(".")[0]

@@ -17,9 +17,10 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from coordinator import errors, limits
 from coordinator.mic.keyspace import ceilings, quota
 from coordinator.mic.state import records
+from tiercast import errors
+from tiercast.common import limits
 
 LATE_S: Final = 2.0  # lets the store expire a lease first, and covers the time that a renewal takes to commit
 

@@ -11,12 +11,14 @@ from collections.abc import Callable, Collection, Iterable
 
 import anyio
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.config import upward_keys
 from coordinator.mic.keyspace import attachments, history_recorder, server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records
 from coordinator.store import port
+from tiercast import errors
+from tiercast.common import limits
 
 COUNTED_S = 15.0  # counting a full quota takes about a second
 AGAIN_S = 0.5  # after a failed read

@@ -15,9 +15,10 @@ import re
 from collections import Counter, deque
 from typing import Final
 
-from coordinator import errors, limits
 from coordinator.mic.state import keys
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.common import limits
 
 TTL_S: Final = 900.0  # a request may be repeated for two thirds of this time
 LEASE_USED_S: Final = 300.0

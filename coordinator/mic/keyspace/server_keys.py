@@ -7,10 +7,11 @@ from collections.abc import Iterable, Mapping
 
 import anyio
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.propagation.outbox import messages, receiving
 from coordinator.store import commands
+from tiercast import errors
 
 
 def former_outboxes(templates: upward_keys.Templates, known: tuple[str, ...]) -> tuple[str, ...]:

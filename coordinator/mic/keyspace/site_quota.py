@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import published_keys
+from tiercast import errors
+from tiercast.common import limits
 
 Sites = Mapping[names.SiteName, tuple[bytes, ...]]
 Growth = Mapping[bytes, tuple[int, int]]

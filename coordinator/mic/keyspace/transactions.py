@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.apitypes import digests
 from coordinator.config import model, published_keys, topology, upward_keys
 from coordinator.mic.keyspace import (
@@ -34,6 +34,8 @@ from coordinator.mic.keyspace import (
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, mvcc, port
 from coordinator.support import rate_limit
+from tiercast import errors
+from tiercast.common import limits
 
 T = TypeVar("T")
 

@@ -7,14 +7,14 @@ from typing import Final
 
 import anyio.lowlevel
 
-from coordinator import errors, limits
-from coordinator.apitypes import browsing
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.kv import leases, operations
 from coordinator.mic.request import context
 from coordinator.store import port
 from coordinator.store import watch as store_watch
-from coordinator.support import key_names
+from tiercast import errors
+from tiercast.api import browsing
+from tiercast.common import key_names, limits
 
 NAMES_PER_TURN: Final = 2000  # a search lets other requests run after this many keys
 SEARCH_WORDS: Final = 8  # each word is another pass over the names

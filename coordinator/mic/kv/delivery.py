@@ -6,13 +6,14 @@ that change does not depend on the number of servers.
 
 import anyio
 
-from coordinator import errors, names
-from coordinator.apitypes import kv
+from coordinator import names
 from coordinator.mic.keyspace import key_access, transactions
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
 from coordinator.store import port
-from coordinator.support import backoff
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import backoff
 
 ASK_FIRST_S, ASK_LIMIT_S = 0.01, 0.5
 SETTLE_S = 0.1  # the least time for the relays to respond

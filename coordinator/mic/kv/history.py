@@ -8,14 +8,15 @@ from typing import Final
 import anyio
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.host import logs
 from coordinator.mic.keyspace import history_index, history_recorder, key_access, transactions
 from coordinator.mic.kv import operations, replay
 from coordinator.mic.request import context
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits
 
 GATHER_S: Final = 0.1  # between small batches of writes, so that frequent changes share a transaction
 AGAIN_S: Final = 1.0

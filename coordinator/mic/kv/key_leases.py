@@ -10,14 +10,15 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.apitypes import digests
-from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.api import kv as kv_types
+from tiercast.common import limits
 
 BACKLOG: Final = 256  # beyond this many ended leases, a writer revokes some before it gets a new one
 

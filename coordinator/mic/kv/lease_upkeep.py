@@ -9,12 +9,13 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.host import logs
 from coordinator.mic.keyspace import lease_table, transactions
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.common import limits
 
 AT_ONCE: Final = 16  # concurrent revocations, which share a sync of the disk
 AGAIN_S: Final = 0.5  # after a failure, or while a write in progress keeps a lease

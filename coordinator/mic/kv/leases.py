@@ -12,13 +12,14 @@ Revoking a lease deletes its keys, so only these users may revoke a lease:
 import anyio.lowlevel
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv as kv_types
 from coordinator.mic.keyspace import key_access, lease_table, transactions
 from coordinator.mic.kv import key_leases, lease_upkeep, operations
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.store import port
+from tiercast import errors
+from tiercast.api import kv as kv_types
+from tiercast.common import limits
 
 
 async def grant(ctx: context.RequestContext, caller: context.Caller, request: kv_types.Grant) -> kv_types.Lease:

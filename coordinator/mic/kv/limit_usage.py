@@ -7,13 +7,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from coordinator import limits
 from coordinator.config import upward_keys
 from coordinator.mic.keyspace import server_keys
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
 from coordinator.propagation.outbox import receiving
-from coordinator.support import measurements, metric_catalogue
+from coordinator.support import metric_catalogue
+from tiercast.api import measurements
+from tiercast.common import limits
 
 WARNING_RATIO = 0.9
 

@@ -12,8 +12,7 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits
-from coordinator.apitypes import kv as kv_types
+from coordinator import effects
 from coordinator.mic.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
 from coordinator.mic.kv import acks, key_leases, previous_values, replay
 from coordinator.mic.outbox import backlogs
@@ -22,6 +21,9 @@ from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
 from coordinator.store import watch as store_watch
 from coordinator.support import rate_limit
+from tiercast import errors
+from tiercast.api import kv as kv_types
+from tiercast.common import limits
 
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions

@@ -9,8 +9,9 @@ from typing import Final
 
 import anyio.lowlevel
 
-from coordinator import errors, limits
 from coordinator.store import port, watch
+from tiercast import errors
+from tiercast.common import limits
 
 TRANSACTION_BYTES: Final = (
     16 * 1024 * 1024

@@ -11,7 +11,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import core_params, model, published_keys, site_heartbeat
 from coordinator.hop import link
 from coordinator.hop.keys import service
@@ -21,6 +21,8 @@ from coordinator.mic.state import keys
 from coordinator.propagation.keys import flow, hash_tree, messages, origin, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
+from tiercast import errors
+from tiercast.common import limits
 
 
 class Publisher:

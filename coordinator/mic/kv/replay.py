@@ -6,8 +6,8 @@ store's history therefore shows the keys exactly as they were before and after i
 
 from collections.abc import Sequence
 
-from coordinator import errors
 from coordinator.store import commands, port
+from tiercast import errors
 
 
 async def responses(

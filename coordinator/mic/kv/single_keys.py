@@ -15,14 +15,14 @@ import functools
 from collections.abc import Callable
 from typing import Final
 
-from coordinator import errors
-from coordinator.apitypes import base, routes
 from coordinator.domains import accounts
 from coordinator.mic.kv import operations
 from coordinator.mic.request import authentication, context, permissions
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base, routes
 
 VALUE_BYTES: Final = 2048  # of a get, whose response then needs no part of the budget for unsent responses
 _GET, _PUT = base.Verb.KV_GET, base.Verb.KV_PUT

@@ -8,11 +8,13 @@ from collections.abc import Callable, Mapping
 
 import anyio
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv as kv_types
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
-from coordinator.support import measurements, metric_catalogue
+from coordinator.support import metric_catalogue
+from tiercast import errors
+from tiercast.api import kv as kv_types
+from tiercast.api import measurements
+from tiercast.common import limits
 
 BATCH_COST = 0.25  # of a streamed batch, relative to the response to a long poll
 

@@ -13,8 +13,7 @@ from typing import NamedTuple
 
 import anyio
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import kv
+from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.mic.keyspace import key_access, server_keys, transactions
 from coordinator.mic.kv import leases, operations
@@ -22,7 +21,9 @@ from coordinator.mic.outbox import backlogs, failures, former_prefixes, senders
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.store import commands, port
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits, wording
 
 CLAIMS = b"/private/outbox/claims"
 CHECK_S = 1.0  # how soon a waiting consumer notices that another one has finished or has lost its lease

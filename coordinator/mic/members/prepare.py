@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import core_params, expansion, model, topology
 from coordinator.config.migration import mic
 from coordinator.host import logs
@@ -29,8 +29,9 @@ from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects, orders
 from coordinator.store import commands, port
 from coordinator.store import membership as store_membership
-from coordinator.support import wording
 from coordinator.trust import sealing
+from tiercast import errors
+from tiercast.common import wording
 
 SILENT_S = 2.0  # the change waits for an existing member that the leader has not heard from for longer
 LAG = 1000  # entries; it takes them in a moment

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config import equivalence, model
 from coordinator.config.migration import role_references
 from coordinator.config.reading import application_sections, section_index, source_repair
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, secret_pins
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import base
 
 FIXED_VALUES = (
     "two changes cannot be merged in the source files, so the stored source has fixed values in place of some variables"

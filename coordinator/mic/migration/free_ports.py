@@ -9,7 +9,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import port_messages
-from coordinator.support import endpoints
+from tiercast.common import endpoints
 
 SERVERS = 50
 """The maximum number of servers that are queried. If a change affects more servers, the first ones by

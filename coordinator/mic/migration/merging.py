@@ -10,8 +10,6 @@ import functools
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config import equivalence, model, validation
 from coordinator.config.changes import data_sets, text_merge
 from coordinator.config.migration import merge, role_references
@@ -26,7 +24,9 @@ from coordinator.mic.config import (
 from coordinator.mic.migration import derived_source
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, records, rollout_record, rollout_store
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import wording
 
 _NO_SOURCE_AT_END = (
     "your source files lack the change that the migration is making, so the migration's final revision "

@@ -4,11 +4,10 @@ use instead.
 
 from coordinator.config import model
 from coordinator.config.migration import outdated
-from coordinator.host import durations
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.state import join_tokens
-from coordinator.support import wording
+from tiercast.common import durations, wording
 
 NAMED = 10
 

@@ -2,8 +2,7 @@
 
 import msgspec
 
-from coordinator import limits
-from coordinator.apitypes import base, listed_steps
+from coordinator.apitypes import listed_steps
 from coordinator.config.changes import rendering
 from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.migration import steps
@@ -11,6 +10,8 @@ from coordinator.mic.config import plan
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
+from tiercast.api import base
+from tiercast.common import limits
 
 
 async def page(

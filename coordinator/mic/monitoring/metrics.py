@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Iterator
 
 from coordinator import names, program
-from coordinator.apitypes import problems, views
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
@@ -24,8 +23,9 @@ from coordinator.mic.state import failover, server_counts
 from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import conditions, group_states, machine_metrics, measurements, metric_catalogue
+from coordinator.support import conditions, machine_metrics, metric_catalogue
 from coordinator.trust import certificates
+from tiercast.api import group_states, measurements, problems, views
 
 COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default

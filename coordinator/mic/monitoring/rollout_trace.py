@@ -13,8 +13,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import traces
+from coordinator import names
 from coordinator.host import logs
 from coordinator.mic.config import revision_traces
 from coordinator.mic.request import context, rollout_history, server_requests
@@ -22,6 +21,8 @@ from coordinator.mic.state import records
 from coordinator.propagation import convergence, operations, stopwatch
 from coordinator.propagation.protocol import messages
 from coordinator.support import trace_context
+from tiercast import errors
+from tiercast.api import traces
 
 DETAILED = 20  # sites whose slowest server is queried
 REQUEST_TIMEOUT_S = 2.0

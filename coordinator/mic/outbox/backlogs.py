@@ -9,15 +9,15 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import kv
 from coordinator.config import model, topology
 from coordinator.config.changes import transition
-from coordinator.host import durations
 from coordinator.mic.outbox import senders
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table, membership
 from coordinator.propagation import operations
-from coordinator.support import backlog, machine_metrics, measurements, wording
+from coordinator.support import machine_metrics
+from tiercast.api import backlog, kv, measurements
+from tiercast.common import durations, wording
 
 RULE = "outbox"
 PROBLEM_S = 900.0  # a branch that returns after a day delivers its receipts in less

@@ -5,11 +5,11 @@ such a prefix, and consumers still take them.
 import anyio
 import msgspec
 
-from coordinator import limits
 from coordinator.config import model, upward_keys
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.request import context
 from coordinator.store import commands
+from tiercast.common import limits
 
 KEY = b"/private/outbox/templates"
 KEPT = 3 * limits.UPWARD_PREFIXES  # including those of the active document

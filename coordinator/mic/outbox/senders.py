@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.host import logs
 from coordinator.mic.keyspace import history_recorder, transactions
@@ -20,7 +20,9 @@ from coordinator.mic.request import context
 from coordinator.propagation.outbox import arrivals, messages, receiving
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
-from coordinator.support import backlog
+from tiercast import errors
+from tiercast.api import backlog
+from tiercast.common import limits
 
 PREFIX = b"/private/outbox/senders/"
 

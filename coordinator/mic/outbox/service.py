@@ -12,7 +12,7 @@ import socket
 import anyio
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.hop import link, streams
 from coordinator.hop.outbox import pipe
@@ -23,8 +23,10 @@ from coordinator.propagation import mirror
 from coordinator.propagation.outbox import messages, receiving
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import objects
-from coordinator.support import pacing, redaction
+from coordinator.support import pacing
 from coordinator.trust import signing, statements
+from tiercast import errors
+from tiercast.common import redaction
 
 ROOM_S = 20.0  # how soon a waiting server learns of room that other servers or a new document have made
 RETRY_S = 2.0

@@ -5,12 +5,13 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from coordinator import names
-from coordinator.apitypes import problems
 from coordinator.config import topology, upward_keys
 from coordinator.mic.outbox import backlogs, failures, senders
 from coordinator.mic.request import context
 from coordinator.propagation.outbox import arrivals, messages
-from coordinator.support import backlog, machine_metrics, measurements, wording
+from coordinator.support import machine_metrics
+from tiercast.api import backlog, measurements, problems
+from tiercast.common import wording
 
 
 class _Outbox(NamedTuple):

@@ -11,15 +11,14 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts, password_workers, scopes, sso
-from coordinator.host import durations
 from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
 from coordinator.store import commands
-from coordinator.support import wording
 from coordinator.trust import passwords
+from tiercast import errors
+from tiercast.api import people as apitypes_people
+from tiercast.common import durations, limits, wording
 
 AREA = "people"
 _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_.-]{{0,{limits.NAME_CHARACTERS - 1}}}", re.ASCII)

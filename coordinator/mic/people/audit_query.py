@@ -12,11 +12,11 @@ from collections.abc import Sequence
 import anyio
 import msgspec
 
-from coordinator import limits
-from coordinator.apitypes import people
 from coordinator.mic.request import context
 from coordinator.mic.state import audit_log, keys, records
 from coordinator.support import name_lists
+from tiercast.api import people
+from tiercast.common import limits
 
 WAIT_S = 25.0  # below the 30 s after which a request over a link times out
 BLOCK = 200  # entries read at once

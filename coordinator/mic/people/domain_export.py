@@ -9,15 +9,16 @@ import hashlib
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.apitypes import digests
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
-from coordinator.support import wording
 from coordinator.trust import passwords
+from tiercast import errors
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits, wording
 
 FORMAT = "tiercast-domain/1"
 NAMED = 20  # conflicts listed in one sentence

@@ -4,8 +4,7 @@ The request needs no user token: the connection has authenticated the server, an
 role on that server. Nothing in the list grants access, because the coordinator checks every token itself.
 """
 
-from coordinator import errors, names
-from coordinator.apitypes import people as apitypes_people
+from coordinator import names
 from coordinator.config import core_params
 from coordinator.domains import accounts
 from coordinator.mic.people import accounts as stored_accounts
@@ -14,6 +13,8 @@ from coordinator.mic.request import context
 from coordinator.propagation import operations
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
+from tiercast import errors
+from tiercast.api import people as apitypes_people
 
 OVER = frozenset({messages.ChildKind.DC})
 """The kinds of connection on which this operation is accepted. The connection identifies the caller."""

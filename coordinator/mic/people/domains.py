@@ -10,16 +10,17 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import people as apitypes_people
-from coordinator.config import findings
+from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import key_history
 from coordinator.store import commands, port
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits, wording
 
 
 async def list_domains(

@@ -6,9 +6,9 @@ secret exists. Other tokens do not meet it, because they expire.
 
 from collections.abc import Sequence
 
-from coordinator import errors
 from coordinator.domains import accounts
 from coordinator.mic.request import context
+from tiercast import errors
 
 
 async def check_not_last_admin(

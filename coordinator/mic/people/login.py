@@ -7,14 +7,14 @@ in the same transaction as the first login of an administrator of the master dom
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, tokens
 from coordinator.mic.request import context
-from coordinator.support import wording
 from coordinator.trust import passwords
+from tiercast import errors
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits, wording
 
 
 async def login(

@@ -13,7 +13,7 @@ from coordinator.host import logs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
-from coordinator.support import redaction
+from tiercast.common import redaction
 
 KEEP_S = 2.0
 

@@ -9,13 +9,13 @@ import hmac
 import msgspec
 from cryptography import x509
 
-from coordinator import errors
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.trust import authority, certificates
+from tiercast import errors
+from tiercast.api import people as apitypes_people
 
 DAY_S = 86400.0
 

@@ -2,12 +2,11 @@
 and its stored form.
 """
 
-from coordinator import errors
-from coordinator.apitypes import people
-from coordinator.config import findings
 from coordinator.domains import accounts
 from coordinator.mic.request import context, visibility
 from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import findings, people
 
 LIMIT_CHARACTERS = 2000  # every token of the account has a copy
 

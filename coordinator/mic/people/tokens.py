@@ -7,18 +7,17 @@ space is needed.
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import people as apitypes_people
-from coordinator.config import findings
 from coordinator.domains import accounts, scopes, sso
-from coordinator.host import durations
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, program_certificates
 from coordinator.mic.request import context, permissions
 from coordinator.mic.servers import enroll
 from coordinator.store import commands
-from coordinator.support import wording
 from coordinator.trust import tokens
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.api import people as apitypes_people
+from tiercast.common import durations, limits, wording
 
 TTL_MIN_S = 60.0
 SWEPT = 100  # expired tokens that are removed with each new one

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from coordinator.mic.problems import outbox
-from coordinator.support import backoff, wording
+from tiercast.common import backoff, wording
 
 _TOO_MANY_RECIPIENTS = 552  # temporary despite its first digit; see RFC 5321, section 4.5.3.1.10
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from coordinator.apitypes import problems
 from coordinator.config import receivers
 from coordinator.mic.problems import outbox, texts
+from tiercast.api import problems
 
 ALERTS, BRIEF_ALERTS = 1000, 10  # in one message to a webhook
 SLACK_BYTES = 2000  # Discord has the lowest limit among the services that accept Slack's format

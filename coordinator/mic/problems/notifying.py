@@ -12,9 +12,7 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import problems
-from coordinator.config import admin_access, expansion, findings, receivers
+from coordinator.config import admin_access, expansion, receivers
 from coordinator.host import logs
 from coordinator.mic.external import connections
 from coordinator.mic.problems import deferrals, formats, outbox, saving, tracking
@@ -22,6 +20,8 @@ from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import alert_destinations
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.api import findings, problems
 
 PREFIX, DEFERRED_PREFIX = b"/private/notices/", b"/private/deferred-mail/"
 TEST_S = 50.0  # a client waits 60 s for the response

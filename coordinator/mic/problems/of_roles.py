@@ -9,12 +9,12 @@ import shlex
 from collections.abc import Iterator, Mapping
 
 from coordinator import names, role
-from coordinator.apitypes import problems
 from coordinator.config import core_params, expansion, long_stops, references, replica_sets
 from coordinator.mic.request import context
 from coordinator.mic.state import failover
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
+from tiercast.api import problems
 
 _OWN_TYPES = frozenset({core_params.MIC, *core_params.SHARED_NODE})
 """These roles wait for each other, for example during an election, and fail after a minute without progress."""

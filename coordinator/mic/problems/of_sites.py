@@ -9,8 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import limits, names, role
-from coordinator.apitypes import problems
+from coordinator import names, role
 from coordinator.config import applications, references
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import of_roles
@@ -20,7 +19,9 @@ from coordinator.mic.state import failover, job_table, machine_table, membership
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import messages, restarts
-from coordinator.support import backlog, conditions, group_states, machine_facts, wording
+from coordinator.support import conditions
+from tiercast.api import backlog, group_states, machine_facts, problems
+from tiercast.common import limits, wording
 
 STUCK_S = 900.0  # a change that takes longer deserves attention, even if it only waits for a download
 BACKLOG_S = backlogs.PROBLEM_S

@@ -5,7 +5,6 @@ receivers.
 import functools
 from collections.abc import Iterator
 
-from coordinator.apitypes import problems
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import redundancy_warnings, reverts
 from coordinator.mic.keyspace import transactions
@@ -15,8 +14,9 @@ from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
 from coordinator.mic.state import rollout_record
 from coordinator.store import port
-from coordinator.support import units, wording
 from coordinator.trust import certificates
+from tiercast.api import problems
+from tiercast.common import units, wording
 
 FIRST_BACKUP_S = 86400.0  # the time to set up a system
 BACKUP_S = 2 * 86400.0  # a nightly backup may fail once

@@ -14,10 +14,10 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from coordinator.apitypes import problems
 from coordinator.config import receivers, selection
 from coordinator.mic.problems import register
-from coordinator.support import backoff, units
+from tiercast.api import problems
+from tiercast.common import backoff, units
 
 QUIET_S = 5.0  # an update waits this long for further updates
 EXPECTED_S = 30.0  # or this long if more is likely; sites reconnect within this time

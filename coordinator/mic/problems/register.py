@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator.apitypes import problems
+from tiercast.api import problems
 
 
 class Entry(msgspec.Struct, frozen=True):

@@ -11,10 +11,10 @@ from typing import Generic, TypeVar
 import anyio
 import msgspec
 
-from coordinator import errors
 from coordinator.host import logs
 from coordinator.mic.request import context
 from coordinator.store import commands
+from tiercast import errors
 
 AT_ONCE = 500  # records in one transaction
 LOCK_S = 2.0  # a large apply holds the write lock for longer

@@ -7,9 +7,9 @@ import re
 import urllib.parse
 from collections.abc import Callable, Sequence
 
-from coordinator.apitypes import problems
 from coordinator.mic.problems import outbox
-from coordinator.support import wording
+from tiercast.api import problems
+from tiercast.common import wording
 
 DETAILED = 10  # problems in one message; the others are only named
 CAUSE_CHARACTERS = 600

@@ -9,12 +9,12 @@ from collections.abc import Container
 import anyio
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import problems
 from coordinator.mic.config import reverts
 from coordinator.mic.problems import of_sites, of_system, register, saving
 from coordinator.mic.request import context
 from coordinator.store import port
+from tiercast import errors
+from tiercast.api import problems
 
 PREFIX = b"/private/problems/"
 TICK_S = 2.0

@@ -11,7 +11,7 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import applications, expansion, model, standby, topology
 from coordinator.host import logs, ticks
 from coordinator.mic.programs import group_events, live_groups
@@ -31,7 +31,8 @@ from coordinator.propagation.failover import (
 )
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
-from coordinator.support import group_states, redaction
+from tiercast.api import group_states
+from tiercast.common import limits, redaction
 
 EVERY_S = 1.5
 """The interval between two polls of a server. The interval is several times shorter than the shortest lease."""

@@ -4,8 +4,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests, visibility
@@ -13,7 +11,9 @@ from coordinator.mic.state import failover
 from coordinator.mic.views import histories, lists
 from coordinator.propagation import operations
 from coordinator.propagation.failover import records
-from coordinator.support import program_messages, redaction
+from tiercast import errors
+from tiercast.api import base, program_messages, programs
+from tiercast.common import redaction
 
 
 async def describe(

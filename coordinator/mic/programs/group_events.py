@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from coordinator.config import applications, standby
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import kept_events, records
-from coordinator.support import group_states
+from tiercast.api import group_states
 
 KIND = "failover"
 SETTLED_S = 10.0

@@ -7,14 +7,13 @@ each connection keeps capacity for other requests.
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import programs
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
-from coordinator.support import program_messages
+from tiercast import errors
+from tiercast.api import program_messages, programs
 
 WAIT_S = 6.0  # below `server_requests.TIMEOUT_S`, after which an answer is given up
 WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response

@@ -4,13 +4,13 @@ role to become ready again; the client does.
 
 import functools
 
-from coordinator import errors
-from coordinator.apitypes import programs
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
+from tiercast import errors
+from tiercast.api import programs
 
 
 async def restart(ctx: context.RequestContext, caller: context.Caller, request: programs.Restart) -> programs.Restarted:

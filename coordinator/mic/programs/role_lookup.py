@@ -2,10 +2,12 @@
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import expansion, findings, topology
+from coordinator import names
+from coordinator.config import expansion, topology
 from coordinator.mic.request import context, other_names, visibility
 from coordinator.mic.state import membership
+from tiercast import errors
+from tiercast.api import findings
 
 SHOWN = 64
 

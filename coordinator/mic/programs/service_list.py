@@ -8,12 +8,12 @@ from collections.abc import Sequence
 import anyio
 
 from coordinator import names
-from coordinator.apitypes import services
 from coordinator.config import planned_services, selection, topology
 from coordinator.mic.config import kept_source, undone
 from coordinator.mic.request import context, server_requests, visibility
 from coordinator.propagation import operations
-from coordinator.support import service_messages, service_tracker
+from coordinator.support import service_tracker
+from tiercast.api import service_messages, services
 
 PAGE = 500
 RESPONSE_S = 3.0  # a server that takes longer must not delay the changes of the others

@@ -5,14 +5,15 @@ from collections.abc import Container
 import anyio
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import programs
-from coordinator.config import findings, standby, topology
+from coordinator import names
+from coordinator.config import standby, topology
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import failover
 from coordinator.propagation.failover import explanations, succession
 from coordinator.propagation.protocol import activity
+from tiercast import errors
+from tiercast.api import findings, programs
 
 PENDING_S = 90.0  # longer than `succession.FORCED_STOP_S`
 SYNCED_WITHIN_S = 10.0

@@ -10,8 +10,7 @@ from typing import cast
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import backups, base, stages
+from coordinator import names
 from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.config import document_source
@@ -25,6 +24,8 @@ from coordinator.mic.rollout.rules import policy, recovered_limits
 from coordinator.mic.rollout.tracks import request
 from coordinator.propagation.parent import offered_revisions
 from coordinator.propagation.protocol import objects, restarts
+from tiercast import errors
+from tiercast.api import backups, base, stages
 
 CHECK_S = 1.0
 

@@ -3,10 +3,11 @@
 import collections
 from collections.abc import Iterator, Sequence
 
-from coordinator import errors
 from coordinator.host import logs
 from coordinator.mic.request import context
-from coordinator.support import exec_messages, wording
+from tiercast import errors
+from tiercast.api import exec_messages
+from tiercast.common import wording
 
 PART_BYTES = 400  # the coordinator cuts the text of an entry at 480 bytes
 SERVERS_BYTES = 200  # leaves space for the result and the beginning of the command

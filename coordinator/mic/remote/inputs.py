@@ -7,13 +7,13 @@ import functools
 
 import anyio
 
-from coordinator.apitypes import remote
 from coordinator.config import bandwidth
 from coordinator.mic.remote import sessions, transfer
 from coordinator.mic.request import context, server_requests, site_budget
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
 from coordinator.support import pacing
+from tiercast.api import remote
 
 REQUEST_S = 2.0  # after this time, no further piece of a request is begun
 SPACE_WAIT_S = 1.0

@@ -9,12 +9,13 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import remote
+from coordinator import names
 from coordinator.config import exec_policy
 from coordinator.mic.remote import audit_entries, pace
 from coordinator.mic.request import context
-from coordinator.support import exec_messages
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import limits
 
 AUDIT_S = 10.0  # how long a result waits for the results of other servers, to share an audit entry with them
 

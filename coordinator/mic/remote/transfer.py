@@ -14,15 +14,16 @@ from typing import Any
 import anyio
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.config import exec_policy
-from coordinator.host import durations
 from coordinator.mic.remote import sessions
 from coordinator.mic.request import context, server_requests, site_budget, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.operations import Request, Response
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages, pacing
+from coordinator.support import pacing
+from tiercast import errors
+from tiercast.api import exec_messages
+from tiercast.common import durations, limits
 
 WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
 WAITING = 16  # per site; further sessions poll, so that the connection keeps capacity for other requests

@@ -13,15 +13,17 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import remote
-from coordinator.config import exec_policy, expansion, findings, model, selection, topology
+from coordinator import names
+from coordinator.config import exec_policy, expansion, model, selection, topology
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.remote import audit_entries, inputs, sessions, transfer
 from coordinator.mic.request import context, health, server_requests, visibility
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages, role_copies
+from coordinator.support import role_copies
+from tiercast import errors
+from tiercast.api import exec_messages, findings, remote
+from tiercast.common import limits
 
 WAIT_S = 5.0
 GATHER_S = 0.2  # how long a response waits for data that the server already has, which spares requests

@@ -13,11 +13,11 @@ import hashlib
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.domains import accounts
 from coordinator.host import logs
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import base
 
 ALIKE_AUDITED_S = 1.0  # at a higher rate, such entries would displace all others within hours
 KINDS_KEPT = 1024  # kinds of refusals, each about 200 bytes; the least recent one is removed first

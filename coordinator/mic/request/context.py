@@ -16,7 +16,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, limits, names, role
+from coordinator import effects, names, role
 from coordinator.config import document_pair, expansion, model
 from coordinator.domains import accounts, password_workers
 from coordinator.host import compatibility, logs
@@ -37,8 +37,9 @@ from coordinator.propagation import convergence, master
 from coordinator.propagation.protocol import effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
-from coordinator.support import redaction
 from coordinator.trust import authority, passwords, signing
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 _DETAIL_BYTES = 480  # keeps an audit entry below limits.AUDIT_ENTRY_BYTES
 BODIES_SERVED = 4  # documents kept as bases for deltas: the active one and its predecessors

@@ -5,9 +5,9 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import errors
 from coordinator.host import logs
 from coordinator.mic.request import context
+from tiercast import errors
 
 RETRY_S = 1.0  # after an error; a store that stays unavailable makes the coordinator step down
 

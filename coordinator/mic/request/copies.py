@@ -2,9 +2,10 @@
 another server agent, which does not know that the original is connected.
 """
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.request import context
 from coordinator.propagation.parent import seniority
+from tiercast import errors
 
 
 def reject_cloned_server(ctx: context.RequestContext, caller: context.Caller, server: names.ServerId) -> None:

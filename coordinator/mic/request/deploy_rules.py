@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.domains import scopes
+from tiercast import errors
+from tiercast.api import base
 
 _V = base.Verb
 RIGHTS = (

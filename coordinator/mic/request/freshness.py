@@ -2,9 +2,9 @@
 the store's latest log position.
 """
 
-from coordinator import limits
 from coordinator.mic.request import context
 from coordinator.propagation.protocol import objects
+from tiercast.common import limits
 
 
 class _LastHeartbeat:

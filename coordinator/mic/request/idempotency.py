@@ -8,11 +8,13 @@ import hashlib
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, digests
+from coordinator import names
+from coordinator.apitypes import digests
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records, state
 from coordinator.store import commands
+from tiercast import errors
+from tiercast.api import base
 
 PREPARATIONS_KEPT = 16
 RESPONSES_KEPT = 4  # a retry follows within seconds, and a plan's text can have megabytes

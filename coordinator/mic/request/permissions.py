@@ -12,13 +12,13 @@ import enum
 import functools
 from collections.abc import Mapping
 
-from coordinator import errors
-from coordinator.apitypes import base, routes
 from coordinator.domains import accounts, scopes
 from coordinator.mic.request import deploy_rules
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
+from tiercast import errors
+from tiercast.api import base, routes
 
 _WEB = frozenset({messages.ChildKind.WS})
 _FROM_SERVERS = frozenset({messages.ChildKind.WS, messages.ChildKind.IC, messages.ChildKind.SHELL})

@@ -10,9 +10,9 @@ from typing import TypeVar, cast
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, routes
 from coordinator.mic.request import context, permissions
+from tiercast import errors
+from tiercast.api import base, routes
 
 _INTRODUCTION = (
     r"; its log ends with: |; it reports: "

@@ -10,11 +10,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import findings
+from coordinator import names
 from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import convergence
+from tiercast import errors
+from tiercast.api import findings
 
 ACTIVE = "active"
 _OPEN = frozenset({convergence.RolloutState.RUNNING, convergence.RolloutState.REACHED})

@@ -16,12 +16,14 @@ from typing import Any, Generic, TypeVar, cast
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names, program
+from coordinator import effects, names, program
 from coordinator.propagation import master, operations
 from coordinator.propagation.operations import Request, Response
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, orders
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 TIMEOUT_S = 10.0  # the API request that waits for the response times out after 30 s
 DETAIL_CHARACTERS = 200

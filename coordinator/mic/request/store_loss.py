@@ -4,9 +4,9 @@ content with what the store's members and the servers have seen.
 If the store has no quorum, no loss is reported. This is safe, because a store without a quorum accepts no changes.
 """
 
-from coordinator import errors
 from coordinator.mic.request import context
 from coordinator.store import port
+from tiercast import errors
 
 CHECK_INTERVAL_S = 1.0  # with the built-in store, the check reads only memory unless it finds a mismatch
 

@@ -7,13 +7,14 @@ coordinator's own context, the *root*, which also carries out every change.
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import model
 from coordinator.mic.request import context
 from coordinator.mic.state import rollout_progress
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, master
 from coordinator.trust import authority
+from tiercast import errors
 
 _Component = TypeVar("_Component")
 _Convergence = convergence.Convergence  # a property hides the module of its name

@@ -13,13 +13,14 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.config import findings
+from coordinator import names
 from coordinator.mic.request import context, track_context
 from coordinator.mic.state import records, rollout_progress, rollout_record, rollout_store
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, mirror
 from coordinator.propagation.protocol import by_application, id_ranges, objects
+from tiercast import errors
+from tiercast.api import findings
 
 JOINT = mic_state.JOINT
 

@@ -10,10 +10,11 @@ limited to certain sites, that limit applies as well.
 
 from collections.abc import Mapping
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import admin_access, model, selection, topology
 from coordinator.domains import accounts
 from coordinator.mic.request import context
+from tiercast import errors
 
 
 def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[names.SiteName] | None:

@@ -10,10 +10,10 @@ from collections.abc import Container, Iterator, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import forecast
 from coordinator.config import active_references, expansion, standby
 from coordinator.mic.restarts import projection
 from coordinator.propagation.failover import departures
+from tiercast.api import forecast
 
 
 def follower_restarts(

@@ -13,11 +13,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import maintenance_windows, model, topology
 from coordinator.mic.request import context, tracks
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
+from tiercast.common import limits
 
 _ORDER = tuple[int, int]
 _SUSPENDED = "held "

@@ -13,7 +13,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import features, names, role
-from coordinator.apitypes import forecast
 from coordinator.config import (
     active_references,
     applications,
@@ -28,6 +27,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import effective, objects, restarts
+from tiercast.api import forecast
 
 Programs = tuple[forecast.Program, ...]
 _Pair = tuple[names.Digest, names.Digest]

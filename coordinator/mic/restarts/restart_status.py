@@ -11,7 +11,7 @@ from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.restarts import pending
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects, restarts
-from coordinator.support import wording
+from tiercast.common import wording
 
 _NOT_DUE = frozenset({restarts.Reason.FREEZE, restarts.Reason.WINDOW, restarts.Reason.ROLLOUT})
 

@@ -4,9 +4,10 @@ import itertools
 from collections.abc import Collection, Sequence
 from typing import TypeVar
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.mic.request import context, tracks
 from coordinator.propagation.protocol import objects
+from tiercast.common import limits
 
 RANGES_SINCE = 8  # the first protocol in which agents read ranges
 

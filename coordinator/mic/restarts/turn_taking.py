@@ -9,9 +9,9 @@ import functools
 from collections.abc import Mapping, Sequence
 
 from coordinator import features, names
-from coordinator.apitypes import forecast
 from coordinator.config import expansion, references, replica_sets
 from coordinator.mic.restarts import projection
+from tiercast.api import forecast
 
 _JOB = "job"
 _Role = expansion.PlacedRole

@@ -10,14 +10,15 @@ fields.
 
 from collections.abc import Collection, Iterator, Mapping
 
-from coordinator import features, limits, names
-from coordinator.apitypes import problems
+from coordinator import features, names
 from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.state import records as state_records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
+from tiercast.api import problems
+from tiercast.common import limits
 
 PROBLEM = problems.URGENT_FIX
 

@@ -28,7 +28,7 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
 from coordinator.mic.rollout.tracks import overtaking, pins, precedence, request, routing
 from coordinator.mic.state import migrations, rollout_record
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 class _Course(msgspec.Struct, frozen=True):

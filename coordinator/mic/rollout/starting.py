@@ -7,8 +7,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator.apitypes import base, forecast_text
-from coordinator.apitypes import forecast as forecast_types
 from coordinator.config import expansion, model, topology
 from coordinator.config.changes import diff, rendering, transition, zero_counts
 from coordinator.mic.config import (
@@ -27,7 +25,10 @@ from coordinator.mic.rollout.reports import forecast, unused_options
 from coordinator.mic.rollout.tracks import composition, request, scopes, write_back
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.propagation.protocol import restarts
-from coordinator.support import redaction, trace_context, wording
+from coordinator.support import trace_context
+from tiercast.api import base, forecast_text
+from tiercast.api import forecast as forecast_types
+from tiercast.common import redaction, wording
 
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted

@@ -4,9 +4,7 @@ confirm.
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import forecast as forecast_types
-from coordinator.apitypes import migration, prepare, stages
+from coordinator import names
 from coordinator.mic.config import running_system
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes, undo_plans
@@ -25,7 +23,10 @@ from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import forecast as forecast_types
+from tiercast.api import migration, prepare, stages
+from tiercast.common import wording
 
 _TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
     "pause": ({State.RUNNING}, State.PAUSED),

@@ -9,9 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, forecast_text, stages
-from coordinator.apitypes import prepare as prepare_types
+from coordinator import names
 from coordinator.config.changes import excerpt
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import (
@@ -38,7 +36,11 @@ from coordinator.mic.rollout.reports import combined_responses, forecast
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind
 from coordinator.mic.rollout.tracks import composition, request, routing, section_files
-from coordinator.support import trace_context, wording
+from coordinator.support import trace_context
+from tiercast import errors
+from tiercast.api import base, forecast_text, stages
+from tiercast.api import prepare as prepare_types
+from tiercast.common import wording
 
 
 async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:

@@ -9,9 +9,7 @@ Invariants:
 import fnmatch
 from collections.abc import Collection, Mapping
 
-from coordinator import errors
-from coordinator.apitypes import base, secrets, stages
-from coordinator.config import findings, secret_references
+from coordinator.config import secret_references
 from coordinator.domains import sso
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import submit
@@ -19,8 +17,10 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
-from coordinator.support import wording
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.api import base, findings, secrets, stages
+from tiercast.common import wording
 
 PATTERN_CHARACTERS = 200  # as long as a name
 PATTERNS = 100  # each is matched against every secret

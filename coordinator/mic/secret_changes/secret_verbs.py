@@ -7,8 +7,6 @@ other change.
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, secrets, stages
 from coordinator.config import secret_references
 from coordinator.domains import accounts, sso
 from coordinator.mic.backup import losses
@@ -18,8 +16,10 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
-from coordinator.support import wording
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.api import base, secrets, stages
+from tiercast.common import limits, wording
 
 
 async def put(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Put) -> secrets.Stored:

@@ -2,11 +2,12 @@
 
 import re
 
-from coordinator import errors, role
-from coordinator.apitypes import stages
+from coordinator import role
 from coordinator.config import grants
 from coordinator.domains import accounts, scopes
 from coordinator.mic.request import context
+from tiercast import errors
+from tiercast.api import stages
 
 AREA = "secrets"
 _NAME = re.compile(role.SECRET_NAME)

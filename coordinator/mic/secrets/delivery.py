@@ -10,14 +10,16 @@ Invariants:
 
 import anyio
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import secrets
+from coordinator import names
 from coordinator.config import secret_references
 from coordinator.mic.request import context, copies
 from coordinator.mic.secrets import records, revisions
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import secret_transfer
+from tiercast import errors
+from tiercast.api import secrets
+from tiercast.common import limits
 
 DELIVERED = b"/private/secrets/delivered/"
 """The key prefix for the record of delivered secrets. The key `<server id>/<name>` below it holds the highest

@@ -11,11 +11,11 @@ from collections.abc import Collection
 import anyio
 import msgspec
 
-from coordinator import errors
 from coordinator.mic.request import context
 from coordinator.mic.state import chunks, secret_index
 from coordinator.store import commands
 from coordinator.trust import secret_values
+from tiercast import errors
 
 VALUES = b"/private/secrets/values/"
 

@@ -10,13 +10,14 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import anyio.lowlevel
 
-from coordinator import limits, names
-from coordinator.apitypes import secrets
+from coordinator import names
 from coordinator.config import expansion, secret_references
 from coordinator.mic.request import context
 from coordinator.mic.secrets import access, records, revisions
 from coordinator.mic.state import secret_index
 from coordinator.propagation.protocol import by_application, messages
+from tiercast.api import secrets
+from tiercast.common import limits
 
 Pins = dict[tuple[str, names.RoleName], secret_references.Reference]
 """The secret versions on one server, keyed by secret and role."""

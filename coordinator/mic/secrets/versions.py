@@ -5,13 +5,14 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.config import secret_references
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records
 from coordinator.mic.state import secret_index
 from coordinator.store import commands
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.common import limits
 
 
 class VersionToRollOut(msgspec.Struct, frozen=True):

@@ -4,12 +4,13 @@ server's membership.
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
+from tiercast import errors
 
 
 def name_taken_error(name: names.ServerName) -> errors.ConflictError:

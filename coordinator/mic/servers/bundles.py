@@ -11,9 +11,8 @@ from collections.abc import Iterable
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import bundles as api
-from coordinator.config import artifact_references, core_params, findings, release_labels
+from coordinator import names
+from coordinator.config import artifact_references, core_params, release_labels
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.secrets import revisions
@@ -24,8 +23,12 @@ from coordinator.propagation import bundles
 from coordinator.propagation.protocol import ack_bounds, effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands
-from coordinator.support import bundle_file, job_messages, units, wording
+from coordinator.support import bundle_file
 from coordinator.trust import statements
+from tiercast import errors
+from tiercast.api import bundles as api
+from tiercast.api import findings, job_messages
+from tiercast.common import limits, units, wording
 
 SIGNED_BYTES = limits.ASK_BYTES * 2 // 3  # the response has it in base64
 

@@ -11,8 +11,7 @@ from cryptography import exceptions, x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import topology
 from coordinator.mic.request import context
 from coordinator.mic.servers import admissions, revoke
@@ -20,6 +19,9 @@ from coordinator.mic.state import bootstrap, keys, membership
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import authority, join_lines
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import limits
 
 SERVER_ID_BYTES = 8
 _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_-]{{0,{limits.NAME_CHARACTERS - 1}}}")  # rule S03

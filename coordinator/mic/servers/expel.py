@@ -8,8 +8,7 @@ the coordinator cannot be removed.
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import servers
+from coordinator import names
 from coordinator.config import maintenance_windows, topology
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, copies
@@ -18,8 +17,10 @@ from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import revoke
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import join_messages, messages, objects
-from coordinator.support import wording
 from coordinator.trust import join_lines
+from tiercast import errors
+from tiercast.api import servers
+from tiercast.common import wording
 
 REASON_CHARACTERS = 200
 

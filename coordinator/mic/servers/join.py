@@ -12,16 +12,17 @@ import datetime as dt
 import msgspec
 from cryptography import exceptions, x509
 
-from coordinator import errors, names
-from coordinator.apitypes import servers
+from coordinator import names
 from coordinator.config import topology
-from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.servers import admissions, enroll
 from coordinator.mic.state import join_tokens, membership
 from coordinator.propagation.protocol import join_messages, objects
 from coordinator.store import commands
 from coordinator.trust import authority, join_lines
+from tiercast import errors
+from tiercast.api import servers
+from tiercast.common import durations
 
 TTL_MIN_S, TTL_MAX_S = 60.0, 30 * 86400.0
 SKEW_S = 300.0  # with a larger difference, logs and ages of the new server would be misleading

@@ -9,12 +9,13 @@
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.request import context, copies
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import objects
 from coordinator.trust import authority, certificate_renewal
+from tiercast import errors
 
 
 async def renew(

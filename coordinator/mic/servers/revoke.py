@@ -7,7 +7,6 @@ record as `expelled`. Every parent closes the server's connections when the new 
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.servers import admissions
@@ -16,6 +15,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import signing
+from tiercast.api import base
 
 RECOVERY = context.Caller("store recover", "", base.Verb.EXPEL, "")
 """The author, in the audit log, of a revocation that a restored store had lost."""

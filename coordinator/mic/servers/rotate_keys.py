@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.host import logs
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.servers import revoke, unplaced
@@ -24,6 +24,7 @@ from coordinator.propagation import mirror, operations, signed_revision
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import authority, certificates, sealing, signing
+from tiercast import errors
 
 AT_ONCE = 1000  # objects signed in one transaction
 AT_A_TIME = 16  # CAs, and signing keys, that are valid side by side while a server is offline

@@ -4,13 +4,13 @@ A connected server is shown with its parent, which is the coordinator or a site 
 """
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.config import topology
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
 from coordinator.support import conditions
+from tiercast.api import base
 
 DIRECTLY = "connected directly to the coordinator"
 

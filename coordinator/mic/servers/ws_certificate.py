@@ -9,14 +9,15 @@ the request contains.
 import msgspec
 from cryptography import exceptions, x509
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import model, public_addresses
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
-from coordinator.support import endpoints
 from coordinator.trust import authority
+from tiercast import errors
+from tiercast.common import endpoints
 
 OVER = frozenset({messages.ChildKind.WS, messages.ChildKind.IC})
 """The kinds of connection on which this operation is accepted. The connection identifies the caller."""

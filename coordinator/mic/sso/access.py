@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING
 import anyio
 import anyio.to_thread
 
-from coordinator import errors, limits
 from coordinator.domains import login_limits, password_workers, sso
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions
-from coordinator.support import decoding, rate_limit
+from coordinator.support import rate_limit
 from coordinator.trust import secret_values
+from tiercast import errors
+from tiercast.common import decoding, limits
 
 if TYPE_CHECKING:
     from coordinator.mic.sso import provider as provider_client

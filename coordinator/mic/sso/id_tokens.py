@@ -10,8 +10,8 @@ from typing import Any
 from joserfc import errors as jose_errors
 from joserfc import jwk, jws, jwt
 
-from coordinator import errors
 from coordinator.domains import sso
+from tiercast import errors
 
 ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519", "EdDSA")
 """The accepted signature algorithms. Unsigned tokens and tokens signed with a shared secret are rejected."""

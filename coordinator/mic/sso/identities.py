@@ -4,9 +4,10 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.domains import sso
 from coordinator.mic.request import authentication
+from tiercast import errors
+from tiercast.common import limits
 
 
 class Identity(msgspec.Struct, frozen=True):

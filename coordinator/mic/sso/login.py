@@ -9,15 +9,15 @@ import urllib.parse
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv, people
-from coordinator.apitypes import sso as api
 from coordinator.domains import accounts, sso
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import site_limits, tokens
 from coordinator.mic.request import authentication, context
 from coordinator.mic.sso import access, identities, settings, tickets, urls
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv, people
+from tiercast.api import sso as api
+from tiercast.common import limits, wording
 
 _COMMAND_LINE = re.compile(r"http://127\.0\.0\.1:\d+", re.ASCII)
 _ERROR_CODE = re.compile(r"[a-z_]{1,40}", re.ASCII)

@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from coordinator import errors
 from coordinator.domains import sso
 from coordinator.mic.sso import id_tokens, identities, tickets, transport, urls
+from tiercast import errors
 
 _CHECK_SETTINGS = "ask an administrator to compare `tiercast sso show` with the provider's settings"
 _Shape = TypeVar("_Shape")

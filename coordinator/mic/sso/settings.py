@@ -9,10 +9,7 @@ import re
 
 import msgspec
 
-from coordinator import errors, limits, role
-from coordinator.apitypes import kv, people
-from coordinator.apitypes import sso as api
-from coordinator.config import findings
+from coordinator import role
 from coordinator.domains import accounts, sso
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import site_limits, tokens
@@ -20,7 +17,10 @@ from coordinator.mic.request import context
 from coordinator.mic.secrets import access as secret_access
 from coordinator.mic.sso import access, urls
 from coordinator.store import commands
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import findings, kv, people
+from tiercast.api import sso as api
+from tiercast.common import limits, wording
 
 TEXT_CHARACTERS = 255  # of a client ID, a claim's name or a group's name
 LISTED = 32  # addresses of the web UI, and scopes to request

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.trust import secret_values
+from tiercast import errors
 
 _PURPOSE = "tiercast/1 single sign-on ticket"
 

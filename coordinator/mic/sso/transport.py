@@ -5,9 +5,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors
 from coordinator.domains import sso
 from coordinator.mic.external import connections, https
+from tiercast import errors
 
 RESPONSE_BYTES = 1024 * 1024  # the largest response, an ID token with many groups, has some tens of KiB
 

@@ -7,7 +7,7 @@ on the machine.
 import ipaddress
 import urllib.parse
 
-from coordinator import errors
+from tiercast import errors
 
 URL_CHARACTERS = 2000
 _DEFAULT_PORTS = {"https": 443, "http": 80}

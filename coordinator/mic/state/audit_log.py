@@ -12,10 +12,10 @@ from collections.abc import Sequence
 
 import anyio
 
-from coordinator import limits
-from coordinator.apitypes import verbs
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, port
+from tiercast.api import verbs
+from tiercast.common import limits
 
 OK = "ok"
 BLOCK = 1000  # entries read at once

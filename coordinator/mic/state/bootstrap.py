@@ -7,13 +7,15 @@ was signed with the certificate authority's own key.
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import expansion, model, topology
 from coordinator.domains import accounts
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
 from coordinator.trust import authority, signing, tokens
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 FILE = "identity/seed"
 """The path of the initial configuration (the seed), relative to the server's data directory."""

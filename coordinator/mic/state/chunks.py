@@ -5,9 +5,10 @@ Invariant: `join(split(prefix, data)) == data`. Missing, unrelated or oversized 
 
 from collections.abc import Iterable
 
-from coordinator import errors, limits
 from coordinator.store import commands, port
-from coordinator.support import redaction, zstd
+from coordinator.support import zstd
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 _LEVEL = 1  # an apply waits for the compression
 

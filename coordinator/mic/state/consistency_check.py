@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.domains import accounts, sso
 from coordinator.mic.state import chunks, join_tokens, removed_names, rollout_store, secret_index
 from coordinator.mic.state import keys as state_keys
@@ -19,8 +19,9 @@ from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
 from coordinator.propagation.failover import records as failover_records
 from coordinator.store import port
-from coordinator.support import redaction
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import redaction
 
 BODIES = b"/config/bodies/"
 _TEXTS = (b"/private/documents/", b"/private/draft-texts/", state_keys.CHANGES)

@@ -16,9 +16,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import views
+from coordinator import names
 from coordinator.propagation import convergence
+from tiercast.api import views
+from tiercast.common import limits
 
 KEPT = 2_048  # more than one observation can make: every site, and the servers
 SERVERS_AT_ONCE = 200

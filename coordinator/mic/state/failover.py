@@ -9,7 +9,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import records, succession
-from coordinator.support import group_states
+from tiercast.api import group_states
 
 
 class PendingSwitchover(msgspec.Struct, frozen=True):

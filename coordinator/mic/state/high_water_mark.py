@@ -14,10 +14,12 @@ from typing import Protocol, runtime_checkable
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.host import logs
 from coordinator.propagation import mirror
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
+from tiercast import errors
+from tiercast.common import redaction
 
 NAME = "high-water"
 

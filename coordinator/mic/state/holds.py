@@ -12,7 +12,7 @@ from coordinator import names
 from coordinator.mic.state import records
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import objects
-from coordinator.support import wording
+from tiercast.common import wording
 
 MAINTENANCE, FREEZE = "maintenance", "freeze"
 

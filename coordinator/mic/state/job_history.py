@@ -8,9 +8,8 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import limits
-from coordinator.apitypes import jobs
-from coordinator.support import job_messages
+from tiercast.api import job_messages, jobs
+from tiercast.common import limits
 
 PREFIX = b"/private/jobs/history/"
 Runs = tuple[jobs.PastRun, ...]

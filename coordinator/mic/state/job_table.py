@@ -9,11 +9,12 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import jobs as api
 from coordinator.config import expansion, references
 from coordinator.domains import requesters
 from coordinator.mic.state import job_history
-from coordinator.support import job_messages, wording
+from tiercast.api import job_messages
+from tiercast.api import jobs as api
+from tiercast.common import wording
 
 REPORTS = b"/private/jobs/reports/"
 QUEUE = b"/private/jobs/queue/"

@@ -10,8 +10,9 @@ reason.
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import commands, port
+from tiercast import errors
 
 PREFIX = b"/private/joins/"
 KEPT = 1000  # lines in any state; the oldest unusable ones are removed first

@@ -15,11 +15,12 @@ from collections.abc import Set as AbstractSet
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.mic.state import event_log, keys, records
 from coordinator.propagation import convergence
 from coordinator.store import commands
-from coordinator.support import states, wording
+from coordinator.support import states
+from tiercast.common import limits, wording
 
 _WELL = str(convergence.Sync.CONVERGED)
 _SETTLED = frozenset(

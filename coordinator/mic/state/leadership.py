@@ -23,12 +23,14 @@ from collections.abc import AsyncIterator, Sequence
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.host import logs
 from coordinator.mic.state import keys, prefetch, records
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands, port
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 TRIES = 20
 RETRY_S = 0.25  # together with the number of tries: longer than an election

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.support import machine_facts
+from tiercast.api import machine_facts
 
 PREFIX = b"/private/machines/"
 SHORTEST_S = 120.0

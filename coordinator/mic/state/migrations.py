@@ -9,10 +9,11 @@ from collections.abc import Mapping
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import model
 from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.store import commands, port
+from tiercast import errors
 
 _BODY, _TEXT = "body", "text"
 

@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.propagation import convergence
-from coordinator.support import measurements
+from tiercast.api import measurements
 
 OTHER = "other"
 AGAIN_S = 3600.0  # a certificate is renewed without an ack

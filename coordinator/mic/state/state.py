@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import expansion, model
 from coordinator.mic.state import application_rollouts as state_application_rollouts
 from coordinator.mic.state import chunks, keys, prefetch, rollout_record, rollout_store
@@ -18,6 +18,8 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands, port
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 JOINT = ""
 """The name of the track for the releases that belong to no single application; see `request.tracks`."""

@@ -10,9 +10,10 @@ import contextlib
 
 import anyio
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.state import keys, records
 from coordinator.store import port
+from tiercast import errors
 
 CHECK_S = 0.1  # each check reads only this member's memory
 

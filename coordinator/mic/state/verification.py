@@ -6,9 +6,11 @@ standby therefore writes a request, and serves only after the leader has verifie
 
 import math
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.common import limits
 
 
 class Verification:

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Iterator
 import anyio.to_thread
 
 from coordinator import features, names
-from coordinator.apitypes import compatibility
 from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
 from coordinator.config.rules import versions
 from coordinator.domains import accounts, scopes, sso
@@ -16,7 +15,8 @@ from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state import failover
 from coordinator.propagation import convergence
 from coordinator.store import commands
-from coordinator.support import group_states, wording
+from tiercast.api import compatibility, group_states
+from tiercast.common import wording
 
 Obstacle = compatibility.Obstacle
 

@@ -9,8 +9,7 @@ import hashlib
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import servers
+from coordinator import names
 from coordinator.artifacts import messages
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.mic.artifacts import catalogue, releases
@@ -18,6 +17,8 @@ from coordinator.mic.request import context
 from coordinator.mic.servers import join
 from coordinator.mic.state import join_tokens, membership
 from coordinator.trust import join_lines
+from tiercast import errors
+from tiercast.api import servers
 
 SCRIPT = "from_server.py"
 

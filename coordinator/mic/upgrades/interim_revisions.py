@@ -7,7 +7,6 @@ heartbeat to that relay for a while, which makes the server connect to the coord
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import upgrades
 from coordinator.config import maintenance_windows, model, release_labels, rollout_settings
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.config import kept_source, plan
@@ -15,6 +14,7 @@ from coordinator.mic.request import context, server_requests
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.propagation import interim, operations, site_reader
 from coordinator.propagation.protocol import messages, objects, restarts, server_status
+from tiercast.api import upgrades
 
 CHECK_S = 2.0
 AGAIN_S = 10.0  # between two deliveries, if the first one was lost

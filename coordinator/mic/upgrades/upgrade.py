@@ -7,8 +7,7 @@ audited and rolled out like any other change.
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, features, names, program
-from coordinator.apitypes import base, stages, upgrades
+from coordinator import features, names, program
 from coordinator.artifacts import release
 from coordinator.config import applications, model, release_labels
 from coordinator.config.artifact_references import Reference
@@ -21,7 +20,9 @@ from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import membership
 from coordinator.mic.upgrades import downgrade, interim_revisions, worker_refresh
 from coordinator.propagation.protocol import by_application, messages
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, stages, upgrades
+from tiercast.common import wording
 
 CONVERT = "run the line that `tiercast token create --install --server NAME` prints on each of them"
 

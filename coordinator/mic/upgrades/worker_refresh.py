@@ -11,8 +11,7 @@ from collections.abc import Mapping, Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, stages
+from coordinator import names
 from coordinator.config import applications, model, release_labels, rollout_settings, topology
 from coordinator.host import logs
 from coordinator.mic.config import document_source, secret_pins
@@ -22,7 +21,9 @@ from coordinator.mic.rollout import submit
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import request
 from coordinator.propagation.protocol import by_application, messages
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, stages
+from tiercast.common import wording
 
 CHECK_S = 5.0
 GATHER_S = 30.0  # the servers that upgrade at about the same time share one revision

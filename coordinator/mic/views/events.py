@@ -10,8 +10,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, views
+from coordinator import names
 from coordinator.config import applications
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
@@ -21,6 +20,8 @@ from coordinator.mic.state import event_log
 from coordinator.mic.views import event_applications, status
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import by_application, messages
+from tiercast import errors
+from tiercast.api import base, views
 
 POLL_INTERVAL_S = 0.25  # observing 10,000 servers takes a few ms
 

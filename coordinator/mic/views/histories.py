@@ -3,10 +3,9 @@
 from collections.abc import Mapping
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
-from coordinator.support import program_messages
+from tiercast.api import base, program_messages
 
 
 async def fetch_exit_history(

@@ -5,11 +5,11 @@ refers to.
 import operator
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.config import expansion
 from coordinator.mic.request import context
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
+from tiercast.api import base
 
 
 async def for_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:

@@ -11,7 +11,7 @@ from typing import TypeVar
 import anyio
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.mic.config import revision_changes, revision_traces
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import kept_events, keys, records
@@ -19,7 +19,7 @@ from coordinator.mic.views import event_applications, events, past_events
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, versions
 from coordinator.store import commands
-from coordinator.support import wording
+from tiercast.common import limits, wording
 
 DETAIL_CHARACTERS = 40
 _REST = (

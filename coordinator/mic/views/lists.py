@@ -14,7 +14,6 @@ import msgspec
 
 from coordinator import names
 from coordinator import role as role_contract
-from coordinator.apitypes import base, views
 from coordinator.config import applications, expansion, references, selection
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, health, tracks, visibility
@@ -24,6 +23,7 @@ from coordinator.mic.views import machines, placement_index, removed_roles, site
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import by_application, messages
 from coordinator.support import conditions, name_lists
+from tiercast.api import base, views
 
 PAGE = 1_000
 READY = "ready"

@@ -10,14 +10,15 @@ from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import site_heartbeat
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table
 from coordinator.propagation import operations
 from coordinator.store import commands
-from coordinator.support import machine_facts, machine_metrics, measurements
+from coordinator.support import machine_metrics
+from tiercast.api import base, machine_facts, measurements
+from tiercast.common import limits
 
 TICK_S = 5.0
 SAVE_S = 600.0

@@ -5,12 +5,12 @@
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import views
 from coordinator.config import selection, topology
 from coordinator.mic.config import revision_changes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.state import kept_events, keys, records
 from coordinator.support import name_lists
+from tiercast.api import views
 
 PAGE = 1_000
 

@@ -4,14 +4,15 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import views
+from coordinator import names
 from coordinator.config import applications, expansion, model, selection, topology
 from coordinator.mic.request import context, health
 from coordinator.mic.restarts import pending
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application
 from coordinator.support import conditions
+from tiercast import errors
+from tiercast.api import views
 
 REASON = "removed from this server; it runs until the change starts there"
 

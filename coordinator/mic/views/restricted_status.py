@@ -2,14 +2,15 @@
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import references, topology
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
 from coordinator.mic.views import last_known_roles
 from coordinator.mic.views import status as views_status
 from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import base
 
 
 async def status(ctx: context.RequestContext, caller: context.Caller, request: base.Status) -> base.StatusView:

@@ -3,13 +3,14 @@
 import collections
 from collections.abc import Collection
 
-from coordinator import errors, names
-from coordinator.apitypes import views
+from coordinator import names
 from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.views import status
+from tiercast import errors
+from tiercast.api import views
 
 
 async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict[str, views.SiteDetails]:

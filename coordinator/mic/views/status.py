@@ -10,9 +10,8 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from coordinator import errors, features, names
-from coordinator.apitypes import base, stages
-from coordinator.config import expansion, findings, topology
+from coordinator import features, names
+from coordinator.config import expansion, topology
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
 from coordinator.mic.config import compatibility_mode, redundancy_warnings, revision_traces
@@ -35,7 +34,10 @@ from coordinator.mic.state import failover, holds, job_table, membership, record
 from coordinator.mic.views import histories, machines
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import by_application, messages, objects
-from coordinator.support import conditions, name_lists, states, wording
+from coordinator.support import conditions, name_lists, states
+from tiercast import errors
+from tiercast.api import base, findings, stages
+from tiercast.common import wording
 
 NAMED = 50  # blocking and absent servers listed in one answer
 MACHINE_S = 3.0  # a server that takes longer is shown with its last known facts

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from coordinator.apitypes import browsing, kv
 from coordinator.mic.kv import operations
 from coordinator.mic.problems import of_system
 from coordinator.mic.request import context
 from coordinator.store import membership, port
+from tiercast.api import browsing, kv
 
 SILENT_S: Final = 5.0  # many heartbeats; a problem opens only if the silence lasts
 

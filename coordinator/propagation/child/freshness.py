@@ -10,10 +10,12 @@ effect.
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import store_signs
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 QUIET_S = 2 * limits.FRESH_S
 

@@ -11,10 +11,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, limits, names, program
+from coordinator import names, program
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import events, messages, objects, versions, wire
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 
 class ChildIdentity(msgspec.Struct, frozen=True):

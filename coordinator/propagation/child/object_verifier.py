@@ -27,12 +27,14 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.child import next_target, prepared_body, refusal_log
 from coordinator.propagation.protocol import effective, events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 Refusal = prepared_body.Refusal
 

@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, messages
-from coordinator.support import backoff
+from tiercast.common import backoff, limits
 
 DIALLING_S = limits.BACKOFF_BUSY_S + limits.DIAL_TIMEOUT_S + limits.HANDSHAKE_S + limits.SILENT_S
 """The longest time that a connection attempt may take before it is abandoned. It is the sum of the longest

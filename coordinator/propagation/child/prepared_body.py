@@ -21,10 +21,12 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import effective, events, messages, objects
 from coordinator.propagation.transfer import encoding
+from tiercast import errors
+from tiercast.common import limits
 
 Refusal = events.Refusal
 NO_ROOM = "no_room"

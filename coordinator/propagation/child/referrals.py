@@ -15,9 +15,9 @@ Invariants:
 
 from collections.abc import Sequence
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, objects
-from coordinator.support import endpoints
+from tiercast.common import endpoints, limits
 
 _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 

@@ -22,13 +22,14 @@ import math
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import site_heartbeat
 from coordinator.propagation import store_signs
 from coordinator.propagation.child import freshness, handshake, object_verifier, parent_search, referrals
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, versions
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 UNGREETED = (
     "the parent closed the connection before the handshake was complete. The parent may have "

@@ -9,10 +9,11 @@ from collections.abc import Container, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import electorate, older, records, succession, voting
 from coordinator.propagation.protocol import activity
+from tiercast.common import limits
 
 STEADY_S = limits.HEARTBEAT_S + 0.5
 """A set can be steady only while all of its servers have responded within this time."""

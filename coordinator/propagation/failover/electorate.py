@@ -22,7 +22,7 @@ from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import records, succession, voting
 from coordinator.propagation.protocol import activity
-from coordinator.support import wording
+from tiercast.common import wording
 
 SERVERS = 5
 """The maximum number of voting servers. More voters would add traffic without protecting against any likely

@@ -5,7 +5,7 @@ I/O.
 from coordinator.config import standby
 from coordinator.propagation.failover import evidence, handovers, holders, records
 from coordinator.propagation.protocol import activity
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 def wait_reason(record: records.Record, view: evidence.View, intent: evidence.Intent) -> str:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from coordinator.config import expansion, standby
 from coordinator.propagation.failover import comparison, explanations, records, succession
 from coordinator.propagation.protocol import activity
-from coordinator.support import group_states
+from tiercast.api import group_states
 
 
 def describe(record: records.Record, view: succession.View, site: str) -> group_states.Group:

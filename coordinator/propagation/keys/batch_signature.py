@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.propagation.keys import messages
 from coordinator.trust import signing
+from tiercast import errors
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 

@@ -4,7 +4,7 @@ Both decisions keep the cost of a change low. A parent combines changes that fol
 updates need no response.
 """
 
-from coordinator import limits
+from tiercast.common import limits
 
 UNACKNOWLEDGED_UPDATES = 8  # a child with a slow disk is never more than this many writes behind
 UNACKNOWLEDGED_BYTES = limits.PUBLISHED_PART_BYTES // 8

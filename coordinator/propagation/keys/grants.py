@@ -5,9 +5,9 @@ Invariant: a login can only reduce the rights of a certificate, because a relay 
 
 from collections.abc import Sequence
 
-from coordinator import errors
 from coordinator.config import core_params, published_keys
 from coordinator.propagation.keys import messages
+from tiercast import errors
 
 Prefixes = tuple[bytes, ...]
 EVERYTHING: Prefixes = (published_keys.ROOT,)

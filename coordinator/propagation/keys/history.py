@@ -4,8 +4,8 @@ or that resume a watch.
 
 import collections
 
-from coordinator import limits
 from coordinator.propagation.keys import hash_tree, snapshot
+from tiercast.common import limits
 
 SNAPSHOTS_KEPT = 1024
 REPLACED_BYTES_KEPT = limits.PUBLISHED_BYTES

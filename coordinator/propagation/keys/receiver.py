@@ -8,9 +8,11 @@ Invariants:
 - The draft is kept when the connection closes, so an interrupted transfer resumes where it stopped.
 """
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.keys import batch_signature, messages, snapshot
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 DRAFT_BYTES = 2 * limits.KV_QUOTA_BYTES  # old and new keys together
 DRAFT_PREFIXES = 4 * limits.PUBLISHED_PREFIXES

@@ -14,8 +14,8 @@ import zlib
 
 import msgspec
 
-from coordinator import errors
 from coordinator.propagation.keys import batch_signature, hash_tree, history, messages, snapshot
+from tiercast import errors
 
 _SIZE_AND_CHECKSUM = struct.Struct(">II")
 HEADER_BYTES = _SIZE_AND_CHECKSUM.size + 4  # followed by a checksum of its own

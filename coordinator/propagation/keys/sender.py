@@ -7,8 +7,8 @@ its next update simply skips the intermediate snapshots.
 
 from collections.abc import Iterator, Mapping
 
-from coordinator import limits
 from coordinator.propagation.keys import hash_tree, messages, snapshot
+from tiercast.common import limits
 
 _Step = hash_tree.Entry | bytes | int
 """An entry to put, a key to delete, or a bucket to clear."""

@@ -9,9 +9,11 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.propagation.protocol import messages
-from coordinator.support import backlog, zstd
+from coordinator.support import zstd
+from tiercast import errors
+from tiercast.api import backlog
+from tiercast.common import limits
 
 BATCH_KIND, RECEIPT_KIND = "outbox batch", "outbox receipt"
 MESSAGE_BYTES: Final = 4 * limits.OUTBOX_ENTRY_BYTES  # a whole report and the largest entry, with their keys

@@ -7,8 +7,8 @@ Invariants:
 - Each prefix of each server has a share that no other one can take.
 """
 
-from coordinator import limits
 from coordinator.propagation.outbox import messages
+from tiercast.common import limits
 
 RUNS_KEPT = 32  # a disk image that is restored after more runs than this delivers its entries again
 MOST_ROOM_BYTES = 4 * 1024 * 1024  # more than a server has in flight

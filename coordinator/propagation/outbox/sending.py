@@ -6,9 +6,9 @@ Invariant: whatever a receipt does not confirm is sent again, from the position 
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
-from coordinator import errors
 from coordinator.propagation.outbox import messages, receiving, records
-from coordinator.support import backlog
+from tiercast import errors
+from tiercast.api import backlog
 
 BATCHES_IN_FLIGHT = 3
 LEAST_BYTES, MOST_BYTES = 16 * 1024, 512 * 1024

@@ -17,8 +17,9 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import ack_bounds, messages, split_acks
+from tiercast.common import limits
 
 _ROW_BYTES = 4 * limits.DETAIL_CHARACTERS + 256  # UTF-8 needs up to four bytes per character
 _FULL_ROW_BYTES = _ROW_BYTES + limits.ACK_ROLES * (_ROW_BYTES + ack_bounds.REFERENCE_BYTES)

@@ -10,12 +10,14 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import expansion, model, references
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 NOT_READY_S = 0.5  # a relay without a configuration will have one soon
 REVOKED = "this identity is revoked"

@@ -10,9 +10,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import events, messages, objects, permissions, split_acks
+from tiercast.common import limits
 
 EXPIRED = "certificate expired: the server can only receive the configuration, acknowledge it and renew its certificate"
 TWINS = "two machines with one identity"

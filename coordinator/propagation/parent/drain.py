@@ -4,9 +4,10 @@ configuration.
 
 from collections.abc import Iterable
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import messages
+from tiercast.common import limits
 
 
 class Drain:

@@ -7,8 +7,9 @@ A child that reconnects after a network failure is not counted, because its prev
 Invariant: each child is reported at most once per `WINDOW_S`, and is forgotten after `WINDOW_S`.
 """
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import messages
+from tiercast.common import limits
 
 WINDOW_S = 60.0
 TAKEN_OVER = 3  # replacements within the window that may have other causes, such as restarts

@@ -9,9 +9,10 @@ and no request is routed to them.
 import dataclasses
 from collections.abc import Container
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import messages
+from tiercast.common import limits
 
 PROOF_S = limits.SILENT_S + limits.HEARTBEAT_S + 1.0
 """By this time, a parent has reported the connection of a machine that was already dead."""

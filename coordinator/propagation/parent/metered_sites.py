@@ -15,9 +15,10 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects
+from tiercast.common import limits
 
 ACTIVE_S = 10.0
 PROTOCOL = 4

@@ -9,12 +9,14 @@ Invariants:
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 DOCUMENTS = 4  # the operator chooses among the newest revisions, and each document may have 32 MiB
 STALLED_S = 30.0  # for one chunk on a slow line

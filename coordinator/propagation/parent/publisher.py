@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names, program
+from coordinator import names, program
 from coordinator.propagation import interim, mirror
 from coordinator.propagation.parent import (
     child_acks,
@@ -39,6 +39,7 @@ from coordinator.propagation.protocol import (
     versions,
 )
 from coordinator.propagation.transfer import chunks, encoding
+from tiercast.common import limits
 
 Scope = permissions.Scope
 Admit = children.Admit

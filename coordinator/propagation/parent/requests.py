@@ -15,8 +15,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, messages
+from tiercast.common import limits
 
 ASK_TIMEOUT_S = 30.0  # the slowest operation is validating 32 MiB in a child process
 DOWNWARD_BYTES = 1024 * 1024  # only uploads are larger than this

@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, replica_sets, topology
 from coordinator.propagation import restart_gate, role_states
 from coordinator.propagation.protocol import by_application, messages, objects, restarts
-from coordinator.support import wording
+from tiercast.common import limits, wording
 
 RESTART_S = 600.0  # a server that disconnects while it restarts counts as down for this long, and then as offline
 UNUSED_S = 30.0  # a server that is idle this long after its permit no longer needs the permit

@@ -11,8 +11,9 @@ Invariants:
 
 import msgspec
 
-from coordinator import limits, names, program
+from coordinator import names, program
 from coordinator.propagation.protocol import messages
+from tiercast.common import limits
 
 CODE_CHARACTERS = 64  # the longest code in use has 20
 DIGEST_CHARACTERS = 64

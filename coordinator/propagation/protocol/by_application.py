@@ -8,9 +8,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import applications, expansion, model
 from coordinator.propagation.protocol import messages, objects
+from tiercast.common import limits
 
 _FIELDS = messages.ApplicationAck.__struct_fields__[1:]
 

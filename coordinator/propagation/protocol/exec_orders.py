@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.propagation.protocol import orders
-from coordinator.support import exec_messages
+from tiercast.api import exec_messages
 
 
 class _Order(msgspec.Struct, frozen=True, array_like=True):

@@ -9,9 +9,10 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.protocol import messages
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 _Word = TypeVar("_Word", bound=msgspec.Struct)
 

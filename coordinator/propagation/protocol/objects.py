@@ -13,8 +13,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import id_ranges
+from tiercast.common import limits
 
 
 class Kind(enum.StrEnum):

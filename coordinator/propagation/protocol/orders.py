@@ -11,9 +11,10 @@ from typing import Protocol, TypeVar
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.support import redaction
+from coordinator import names
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import redaction
 
 KIND = "order"
 """The object kind under which an `Order` is signed. It differs from every `objects.Kind`."""

@@ -10,8 +10,8 @@ sent only to peers with protocol 4 or newer.
 
 import zlib
 
-from coordinator import errors
 from coordinator.propagation.protocol import wire
+from tiercast import errors
 
 MARK = 0xC1
 """The first byte of a compressed frame's payload. No msgpack value starts with this byte."""

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from coordinator.support import group_states
+from tiercast.api import group_states
 
 
 class RoleStatus(msgspec.Struct, frozen=True):

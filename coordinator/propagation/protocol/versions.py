@@ -16,9 +16,11 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.protocol import messages, objects, split_acks
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 OLDEST: Final = 1
 """The oldest protocol that this version supports."""

@@ -14,9 +14,10 @@ from typing import Final, get_args
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.protocol import messages, split_acks
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 HEADER_BYTES = 4
 UNREADABLE: Final = "this server's status report cannot be read; the server may run a newer version of Tiercast"

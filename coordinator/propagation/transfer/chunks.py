@@ -11,9 +11,10 @@ from collections import OrderedDict, deque
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, messages, wire
 from coordinator.propagation.transfer import encoding
+from tiercast.common import limits
 
 _ENCODED_KEPT = 4  # 1 MiB of a document; the children of one parent pull the same chunks at about the same time
 

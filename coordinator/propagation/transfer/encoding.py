@@ -21,10 +21,12 @@ import hashlib
 from collections import OrderedDict
 from typing import cast
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import prefix_digest
-from coordinator.support import redaction, zstd
+from coordinator.support import zstd
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 # Level 3 saves at most 3% of a document; a discarded delta takes twice as long, and all children wait for it.
 _LEVEL = 1

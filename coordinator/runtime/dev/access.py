@@ -5,12 +5,13 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import people, sessions
-from coordinator.client import api_client, https, selection
-from coordinator.host import contexts, disk, settings
+from coordinator.host import disk
 from coordinator.runtime.dev import directory, document, system
 from coordinator.trust import certificates
+from tiercast import errors
+from tiercast.api import people, sessions
+from tiercast.common import limits, settings
+from tiercast.connection import api_client, contexts, https, selection
 
 ACCOUNT = "dev"
 TOKEN, KEY, CERTIFICATE, CA = "token", "key.pem", "cert.pem", "ca.pem"

@@ -6,10 +6,10 @@ import signal
 import sys
 import time
 
-from coordinator import errors
-from coordinator.client import api_client, https
-from coordinator.host import contexts, settings
 from coordinator.runtime.dev import directory, processes
+from tiercast import errors
+from tiercast.common import settings
+from tiercast.connection import api_client, contexts, https
 
 READY_S = 120.0  # a start takes a few seconds on an idle machine
 STOP_S = 120.0  # longer than the agent waits for its programs

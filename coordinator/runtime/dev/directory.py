@@ -11,8 +11,9 @@ import tempfile
 import time
 from collections.abc import Iterator
 
-from coordinator import errors, limits
-from coordinator.host import lock, procfs, settings, staging
+from coordinator.host import lock, procfs, staging
+from tiercast import errors
+from tiercast.common import limits, settings
 
 MARKER = "tiercast-dev"
 """The file that marks a directory as belonging to a development server."""

@@ -2,9 +2,10 @@
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import core_params, expansion, initial_document, model
-from coordinator.support import key_names
+from tiercast import errors
+from tiercast.common import key_names, limits
 
 SERVER, ADDRESS = names.ServerName("dev"), "127.0.0.1"
 SITE, DOMAIN = names.SiteName(initial_document.SITE), initial_document.DOMAIN

@@ -11,11 +11,10 @@ from collections.abc import Mapping, Sequence
 
 import click
 
-from coordinator import errors
-from coordinator.client import selection
-from coordinator.host import contexts, dev_servers
 from coordinator.runtime.dev import agent, directory, processes
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
+from tiercast.connection import contexts, dev_servers, selection
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127  # as in a shell
 _FOREIGN = ("ETCDCTL_", "TIERCAST_SOCKET")

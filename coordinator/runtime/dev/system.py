@@ -7,12 +7,13 @@ import socket
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import model
-from coordinator.host import clock, lock, settings
+from coordinator.host import lock
 from coordinator.runtime import server_state
 from coordinator.runtime.dev import document
 from coordinator.runtime.server_commands import bootstrap
+from tiercast import errors
+from tiercast.common import clock, settings
 
 ETCD_MODULES = ("aetcd", "grpc")
 """The modules of the extra `etcd-api`."""

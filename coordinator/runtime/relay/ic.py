@@ -15,7 +15,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, names, role
+from coordinator import names, role
 from coordinator.config import core_params
 from coordinator.hop import (
     bundle_forwarder,
@@ -28,7 +28,7 @@ from coordinator.hop import (
 )
 from coordinator.hop.artifacts import installs
 from coordinator.hop.outbox import forwarding
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs
 from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import next_target, object_verifier
 from coordinator.propagation.parent import requests
@@ -37,8 +37,11 @@ from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.relay import relay_artifacts, relay_keys, state_machine, timed_relay
-from coordinator.support import connection_errors, job_messages, redaction
+from coordinator.support import connection_errors
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.api import job_messages
+from tiercast.common import limits, redaction, settings
 
 if TYPE_CHECKING:
     from coordinator.runtime.relay import relay_etcd

@@ -9,8 +9,9 @@ import msgspec
 from anyio.streams import buffered
 
 from coordinator import role
-from coordinator.host import settings, ticks, unix_socket
+from coordinator.host import ticks, unix_socket
 from coordinator.mic.kv import limit_usage
+from tiercast.common import settings
 
 SOCKET = "relay"
 CHECK_S = 2.0

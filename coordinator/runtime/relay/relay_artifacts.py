@@ -10,7 +10,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names, role
+from coordinator import names, role
 from coordinator.artifacts import pack, retention, store
 from coordinator.config import artifact_references, release_labels
 from coordinator.hop.artifacts import download, service
@@ -18,6 +18,7 @@ from coordinator.propagation import holdings, mirror, needs, site_reader
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.protocol import events, objects
 from coordinator.runtime import artifact_services, server_state
+from tiercast import errors
 
 TIDY_S = 60.0
 

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from coordinator import errors, role
+from coordinator import role
 from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
-from coordinator.host import settings
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
 from coordinator.runtime import server_state
 from coordinator.runtime.relay import port_usage, relay_keys
 from coordinator.runtime.roles import etcd_relay, ws_certificate
-from coordinator.support import endpoints
 from coordinator.trust import peers, tokens
+from tiercast import errors
+from tiercast.common import endpoints, settings
 
 if TYPE_CHECKING:
     from coordinator.api.etcd import forwarded_writes, listener

@@ -6,7 +6,7 @@ the keys from the other relays of its site.
 import pathlib
 from collections.abc import Callable
 
-from coordinator import errors, names, role
+from coordinator import names, role
 from coordinator.config import published_keys, topology
 from coordinator.hop.keys import follower, replica, service
 from coordinator.propagation import mirror, site_reader
@@ -14,7 +14,8 @@ from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import snapshot
 from coordinator.propagation.protocol import events, objects
 from coordinator.runtime import server_state
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 FOLDER = "published"
 STORE_AFTER_S = 1.0  # without an etcd port, nothing reads the stored copy before the next start

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import expansion
 from coordinator.propagation import expected, holdings, mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, subscriber
@@ -28,6 +28,8 @@ from coordinator.propagation.parent import (
 )
 from coordinator.propagation.protocol import by_application, effective, events, messages, objects, split_acks
 from coordinator.propagation.transfer import encoding
+from tiercast import errors
+from tiercast.common import limits
 
 
 class Drained(msgspec.Struct, frozen=True):

@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 import anyio
 import anyio.to_thread
 
-from coordinator import errors, names, role
+from coordinator import names, role
 from coordinator.artifacts import admission, store, worker
 from coordinator.config import bandwidth, expansion, topology
 from coordinator.hop import site_lines
 from coordinator.hop.artifacts import download, replication, service
-from coordinator.host import logs, settings
+from coordinator.host import logs
 from coordinator.mic.artifacts import catalogue, site_access, urgency
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
@@ -26,6 +26,8 @@ from coordinator.runtime import artifact_services, server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
 from coordinator.support import pacing
+from tiercast import errors
+from tiercast.common import settings
 
 SYNC_S = 5.0
 REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again

@@ -17,15 +17,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, role
-from coordinator.apitypes import people
+from coordinator import role
 from coordinator.config import core_params
 from coordinator.hop import mic_client
-from coordinator.host import disk, logs, settings
+from coordinator.host import disk, logs
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.api import people
+from tiercast.common import limits, redaction, settings
 
 FILE = "roster.json"
 """The name of the roster file in the role's state directory."""

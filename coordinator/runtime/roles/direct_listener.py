@@ -5,9 +5,8 @@ import itertools
 import ssl
 from collections.abc import Callable
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.api.direct import leader, server, standby
-from coordinator.apitypes import kv
 from coordinator.config import core_params, expansion, model, public_addresses
 from coordinator.host import machine_addresses
 from coordinator.mic import service
@@ -16,8 +15,9 @@ from coordinator.mic.state import verification
 from coordinator.propagation import site_reader
 from coordinator.runtime.roles import etcd_listener
 from coordinator.store import port as store_port
-from coordinator.support import endpoints, measurements
 from coordinator.trust import authority, certificates, tls
+from tiercast.api import kv, measurements
+from tiercast.common import endpoints, limits
 
 _Endpoints = tuple[kv.Endpoint, ...]
 

@@ -12,13 +12,14 @@ from typing import Protocol
 
 import anyio
 
-from coordinator import errors, role
+from coordinator import role
 from coordinator.config import core_params
 from coordinator.host import logs, machine_addresses
 from coordinator.mic import service
 from coordinator.runtime.roles import etcd_relay
-from coordinator.support import redaction
 from coordinator.trust import authority, certificates
+from tiercast import errors
+from tiercast.common import redaction
 
 RENEWED_S = 30 * 86400.0  # of a certificate that is valid for a year
 _LOG = logs.Log("etcd_api")

@@ -19,12 +19,14 @@ from typing import Final
 import anyio
 import anyio.abc
 
-from coordinator import errors, limits, names, role
+from coordinator import names, role
 from coordinator.config import core_params, expansion
 from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state, takeover
 from coordinator.store import port
-from coordinator.support import connection_errors, endpoints, redaction, tcp
+from coordinator.support import connection_errors, tcp
+from tiercast import errors
+from tiercast.common import endpoints, limits, redaction
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0

@@ -18,13 +18,12 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names, role
+from coordinator import names, role
 from coordinator.api.direct import server as direct_server
-from coordinator.apitypes import base
 from coordinator.config import core_params, topology
 from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
 from coordinator.hop.artifacts import installs
-from coordinator.host import compatibility, disk, logs, machine_addresses, role_types, settings
+from coordinator.host import compatibility, disk, logs, machine_addresses, role_types
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
@@ -58,6 +57,9 @@ from coordinator.runtime.store import control_socket, engine, shared_level, snap
 from coordinator.store import port
 from coordinator.support import connection_errors
 from coordinator.trust import authority
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import limits, settings
 
 POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
 MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet

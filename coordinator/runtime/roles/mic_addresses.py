@@ -8,12 +8,12 @@ parent. In that case, the addresses are read from the store.
 
 import msgspec
 
-from coordinator import errors
 from coordinator.mic.state import bootstrap, keys, state
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 from coordinator.trust import signing
+from tiercast import errors
 
 
 class MicAddresses:

@@ -15,8 +15,8 @@ import msgspec
 from cryptography import x509
 
 from coordinator.config import core_params
-from coordinator.support import redaction
 from coordinator.trust import certificates, tls
+from tiercast.common import redaction
 
 _UNUSABLE = (OSError, ValueError, x509.ExtensionNotFound)  # an SSLError is an OSError
 

@@ -19,8 +19,8 @@ from collections.abc import AsyncIterator
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, errors, names, role
-from coordinator.host import logs, settings
+from coordinator import effects, names, role
+from coordinator.host import logs
 from coordinator.mic import passing_on
 from coordinator.mic.state import keys, moves, state
 from coordinator.propagation import mirror
@@ -29,6 +29,8 @@ from coordinator.runtime.store import copies, engine, next_group
 from coordinator.store import membership, port
 from coordinator.store.backends.raft import store as raft
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import settings
 
 TIDY_S = 5.0
 ALL_S = 3.0  # for the last new members, once a majority of them has everything

@@ -15,18 +15,20 @@ import ssl
 import anyio
 from aiohttp import web
 
-from coordinator import errors, role
+from coordinator import role
 from coordinator.api.http import answer_cache, server
 from coordinator.config import admin_access, core_params
 from coordinator.hop import former_addresses, mic_client
-from coordinator.host import compatibility, logs, metrics, settings, ticks
+from coordinator.host import compatibility, logs, metrics, ticks
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import own_certificate, ws_certificate
-from coordinator.support import connection_errors, endpoints, metric_catalogue
+from coordinator.support import connection_errors, metric_catalogue
 from coordinator.trust import tls
+from tiercast import errors
+from tiercast.common import endpoints, settings
 
 AGAIN_S = 1.0  # without a certificate no client can connect
 EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end

@@ -18,15 +18,16 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, errors, role
+from coordinator import effects, role
 from coordinator.config import expansion, model
 from coordinator.hop import mic_client, parent_requests
 from coordinator.host import disk, logs, machine_addresses
 from coordinator.mic.servers import ws_certificate
 from coordinator.propagation import operations, site_reader
 from coordinator.runtime import server_state
-from coordinator.support import redaction
 from coordinator.trust import authority, certificates
+from tiercast import errors
+from tiercast.common import redaction
 
 KEY_FILE, CERTIFICATE_FILE = "https.key", "https.pem"
 

@@ -17,17 +17,17 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import backups
 from coordinator.artifacts import content, increments, sources, store
 from coordinator.config import expansion, model, public_addresses
-from coordinator.host import backup_archive, clock, machine_addresses, settings, staging, transfer_rate
+from coordinator.host import backup_archive, machine_addresses, staging, transfer_rate
 from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime.server_commands import bootstrap, key_backup
 from coordinator.runtime.store import adoption, handover, recovery
 from coordinator.store import commands
 from coordinator.store.backends.raft.disk import snapshot
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import backups
+from tiercast.common import clock, settings, wording
 
 PROGRESS_S = 5.0
 

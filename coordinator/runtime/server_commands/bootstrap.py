@@ -8,15 +8,17 @@ import socket
 
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.config import expansion, initial_document, model, validation
 from coordinator.hop import ledger
-from coordinator.host import disk, role_types, settings, staging
+from coordinator.host import disk, role_types, staging
 from coordinator.mic.state import bootstrap
 from coordinator.propagation import mirror
 from coordinator.runtime.store import engine
 from coordinator.store.backends.etcd import access
 from coordinator.trust import authority, tokens
+from tiercast import errors
+from tiercast.common import limits, settings
 
 CLUSTER_BYTES = 8
 SERVER_ID_BYTES = 8

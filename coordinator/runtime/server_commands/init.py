@@ -7,16 +7,16 @@ import time
 
 import click
 
-from coordinator import errors
-from coordinator.host import settings, yes_option
-from coordinator.support import endpoints, redaction
+from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.common import endpoints, redaction, settings
 
 READY_S = 120.0  # a first start takes a few seconds on an idle machine
 
 
 def _check_writable(path: pathlib.Path) -> None:
     """Raise `UsageError` if the context file cannot be read or replaced."""
-    from coordinator.host import contexts  # noqa: PLC0415 as below
+    from tiercast.connection import contexts  # noqa: PLC0415 as below
 
     try:
         contexts.change(path, lambda known: known)
@@ -105,11 +105,15 @@ def init(  # noqa: PLR0913 one parameter per option
     The command creates the certificate authority, the server's identity, an initial configuration, and a one-time
     secret for the first login.
     """
-    from coordinator import limits  # noqa: PLC0415 heavy from here on, and only this command needs it
     from coordinator.config import expansion, model  # noqa: PLC0415
-    from coordinator.host import clock, contexts, staging  # noqa: PLC0415
+    from coordinator.host import staging  # noqa: PLC0415
     from coordinator.runtime.server_commands import bootstrap  # noqa: PLC0415
     from coordinator.runtime.store import engine  # noqa: PLC0415
+    from tiercast.common import (
+        clock,  # noqa: PLC0415
+        limits,  # noqa: PLC0415 heavy from here on, and only this command needs it
+    )
+    from tiercast.connection import contexts  # noqa: PLC0415
 
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     name, address = _server_name_or_default(name), _address(address)
@@ -159,8 +163,13 @@ def _address(given: str | None) -> str:
 
 def _install_and_wait(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
     """Run `tiercast server install --now`, and wait until the coordinator responds."""
-    from coordinator.client import api_client, https, retry  # noqa: PLC0415 as above
-    from coordinator.host import clock, contexts  # noqa: PLC0415
+    from tiercast.common import clock  # noqa: PLC0415
+    from tiercast.connection import (  # noqa: PLC0415 as above
+        api_client,
+        contexts,  # noqa: PLC0415
+        https,
+        retry,
+    )
 
     current = click.get_current_context()
     assert current.parent is not None

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Sequence
 
-from coordinator import errors, limits
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import limits, wording
 
 LOOPBACK = "127.0.0.1"
 

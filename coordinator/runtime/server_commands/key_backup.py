@@ -10,10 +10,12 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import effects, errors, names
-from coordinator.host import disk, settings, staging
-from coordinator.support import format_number, redaction
+from coordinator import effects, names
+from coordinator.host import disk, staging
+from coordinator.support import format_number
 from coordinator.trust import authority, passphrases
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 FORMAT = 1
 

@@ -9,7 +9,8 @@ import sys
 
 import click
 
-from coordinator.host import passphrase_option, secret_input, settings, yes_option
+from coordinator.host import passphrase_option, secret_input, yes_option
+from tiercast.common import settings
 
 _DIR = click.option(
     "--dir",
@@ -48,8 +49,8 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 
     The file is encrypted with a passphrase. The coordinator can keep running during the export.
     """
-    from coordinator.host import clock  # noqa: PLC0415 heavy, and only these commands need it
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415
+    from tiercast.common import clock  # noqa: PLC0415 heavy, and only these commands need it
 
     (passphrase,) = _read_passphrase_variants(passphrase_file, new=True)
     if odd := secret_input.whitespace_warning(passphrase):

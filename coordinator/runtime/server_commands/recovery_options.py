@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from coordinator import errors
-from coordinator.host import durations, revision_number
+from coordinator.host import revision_number
+from tiercast import errors
+from tiercast.common import durations
 
 if TYPE_CHECKING:
     from coordinator.runtime.store import recovery

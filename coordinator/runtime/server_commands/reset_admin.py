@@ -9,9 +9,9 @@ import sys
 
 import click
 
-from coordinator import errors
-from coordinator.host import secret_input, settings, yes_option
-from coordinator.support import decoding
+from coordinator.host import secret_input, yes_option
+from tiercast import errors
+from tiercast.common import decoding, settings
 
 
 @click.command(name="reset-admin")

@@ -6,10 +6,10 @@ import sys
 
 import click
 
-from coordinator import errors
-from coordinator.host import passphrase_option, settings
+from coordinator.host import passphrase_option
 from coordinator.runtime.server_commands import recovery_options
-from coordinator.support import endpoints
+from tiercast import errors
+from tiercast.common import endpoints, settings
 
 
 @click.command()

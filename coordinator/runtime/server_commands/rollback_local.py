@@ -13,12 +13,14 @@ import threading
 
 import click
 
-from coordinator import effects, errors
-from coordinator.apitypes import base as apitypes_base
-from coordinator.host import clock, durations, revision_number, settings
+from coordinator import effects
+from coordinator.host import revision_number
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
-from coordinator.support import states, wording
+from coordinator.support import states
+from tiercast import errors
+from tiercast.api import base as apitypes_base
+from tiercast.common import clock, durations, settings, wording
 
 POLL_INTERVAL_S = 2.0
 PAUSE_S = 0.5  # interval of retries while MIC restarts

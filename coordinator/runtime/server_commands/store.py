@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coordinator import errors
-from coordinator.host import command_group, settings, yes_option
+from coordinator.host import command_group, yes_option
 from coordinator.runtime.server_commands import recovery_options
+from tiercast import errors
+from tiercast.common import settings
 
 if TYPE_CHECKING:
     from coordinator.runtime.store import handover, inspect
@@ -239,8 +240,8 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
 
 
 def _store_env(directory: str | None) -> "handover.StoreEnv":
-    from coordinator.host import clock  # noqa: PLC0415 as above
     from coordinator.runtime.store import handover  # noqa: PLC0415
+    from tiercast.common import clock  # noqa: PLC0415 as above
 
     return handover.StoreEnv(_store(directory).layout, clock.SystemClock(), clock.SystemRandom())
 
@@ -298,7 +299,7 @@ def recover(  # noqa: PLR0913 one parameter per option
 
     from coordinator.host import lock  # noqa: PLC0415
     from coordinator.runtime.store import adoption, engine, etcd, recovery  # noqa: PLC0415 as above
-    from coordinator.support import endpoints  # noqa: PLC0415
+    from tiercast.common import endpoints  # noqa: PLC0415
 
     for address in addresses:
         if not endpoints.is_address(address) and not endpoints.is_host(address):

@@ -9,9 +9,9 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from coordinator import errors
-from coordinator.host import settings, yes_option
-from coordinator.support import wording
+from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.common import settings, wording
 
 if TYPE_CHECKING:
     from coordinator.mic.servers import rotate_keys as servers_rotate_keys

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ledger
 from coordinator.host import disk, lock
@@ -28,6 +28,7 @@ from coordinator.store import commands, membership, mvcc, revision_jump
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft.disk import journal, snapshot
 from coordinator.trust import authority, certificates, sealing, signing
+from tiercast import errors
 
 ROLLOUT_BYTES = 3
 OLD_STORE = "store.before-"

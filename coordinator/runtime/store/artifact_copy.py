@@ -6,8 +6,8 @@ import anyio
 
 from coordinator.artifacts import messages, store
 from coordinator.hop.artifacts import artifact_cache, download, replication
-from coordinator.host import clock, settings
 from coordinator.runtime import server_state
+from tiercast.common import clock, settings
 
 POLL_INTERVAL_S = 0.1
 

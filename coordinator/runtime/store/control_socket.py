@@ -21,14 +21,16 @@ import anyio.abc
 import msgspec
 from anyio.streams import buffered
 
-from coordinator import errors, names
-from coordinator.apitypes import base, sparse
+from coordinator import names
 from coordinator.hop import link
 from coordinator.host import logs, unix_socket
 from coordinator.mic.servers import rotate_keys
 from coordinator.runtime import local_rollback
 from coordinator.store import port
-from coordinator.support import connection_errors, measurements, redaction
+from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.api import base, measurements, sparse
+from tiercast.common import redaction
 
 NAME = "store"
 LINE_BYTES = 4096  # a file path and a few short fields
@@ -69,7 +71,7 @@ class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ControlResponse(msgspec.Struct, frozen=True):
     """A response on the control socket. It contains either the result, or the code and message of an error from
-    `coordinator.errors`.
+    `tiercast.errors`.
     """
 
     code: str = ""

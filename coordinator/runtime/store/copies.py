@@ -18,7 +18,7 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.hop import credentials, probe, streams
 from coordinator.host import logs
 from coordinator.mic.state import keys, moves
@@ -26,8 +26,9 @@ from coordinator.propagation import mirror
 from coordinator.store import port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import copying
-from coordinator.support import redaction
 from coordinator.trust import peers, signing
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 BEAT_S: Final = 1.0
 REPORT_MAX_AGE_S: Final = 5.0  # a store copy's progress report is ignored after this long

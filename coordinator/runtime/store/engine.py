@@ -12,14 +12,17 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import effects, errors
-from coordinator.host import lock, pem, private_key, secret_input, settings
+from coordinator import effects
+from coordinator.host import lock, private_key, secret_input
 from coordinator.mic.state import bootstrap
 from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
 from coordinator.store import port
 from coordinator.store.backends.etcd import access
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
+from tiercast import errors
+from tiercast.common import redaction, settings
+from tiercast.connection import pem
 
 FILE: Final = "store.json"
 _FORMAT: Final = 1

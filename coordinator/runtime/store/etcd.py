@@ -9,14 +9,16 @@ from typing import TypeVar
 
 import anyio
 
-from coordinator import errors, limits, names
-from coordinator.host import clock, disk, settings
+from coordinator import names
+from coordinator.host import disk
 from coordinator.mic.state import consistency_check, key_history, keys
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, engine, handover, inspect
 from coordinator.store import commands, membership, mvcc
 from coordinator.store.backends.etcd import access, administration
 from coordinator.store.backends.etcd import store as etcd
+from tiercast import errors
+from tiercast.common import clock, limits, settings
 
 R = TypeVar("R")
 

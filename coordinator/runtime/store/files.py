@@ -11,10 +11,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
+from tiercast import errors
 
 
 class MemberImage(msgspec.Struct, frozen=True):

@@ -14,15 +14,14 @@ from collections.abc import Mapping, Sequence
 import anyio
 import msgspec
 
-from coordinator import effects, limits, names
+from coordinator import effects, names
 from coordinator.hop import driver
-from coordinator.host import durations
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
-from coordinator.support import wording
+from tiercast.common import durations, limits, wording
 
 ANSWER_S = 15.0  # connection, handshake and a large document over a slow line
 AT_ONCE = 64

@@ -19,8 +19,8 @@ from collections.abc import Iterator
 import anyio
 import msgspec
 
-from coordinator import effects, errors, names
-from coordinator.host import disk, settings
+from coordinator import effects, names
+from coordinator.host import disk
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
@@ -30,8 +30,10 @@ from coordinator.store import membership, port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
 from coordinator.trust import authority, signing
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 QUORUM_S = 30.0
 POLL_INTERVAL_S = 1.0  # interval at which a joined member checks whether a revision places mic on its server

@@ -13,14 +13,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.host import clock, disk, safe_files, settings
+from coordinator import names
+from coordinator.host import disk, safe_files
 from coordinator.mic.state import chunks, consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
 from coordinator.store import port, revision_jump
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
-from coordinator.support import wording
 from coordinator.trust import authority
+from tiercast import errors
+from tiercast.common import clock, settings, wording
 
 MEMBER_BYTES = 8
 _Loaded = snapshot.LoadedSnapshot  # inside `StoreCommands`, a method hides the module's name

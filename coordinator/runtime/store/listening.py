@@ -9,10 +9,9 @@ import anyio
 from coordinator import effects, names
 from coordinator.config import topology
 from coordinator.hop import driver
-from coordinator.host import durations
 from coordinator.propagation import roll_call
 from coordinator.runtime import server_state
-from coordinator.support import wording
+from tiercast.common import durations, wording
 
 POLL_S = 0.2
 SETTLE_S = 3.0  # after the last site has connected; a relay reports its servers within a second

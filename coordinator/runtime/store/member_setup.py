@@ -14,7 +14,7 @@ from collections.abc import Callable
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.mic.state import bootstrap
 from coordinator.runtime import server_state
 from coordinator.store import membership
@@ -22,6 +22,8 @@ from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import files, journal
 from coordinator.trust import tls
+from tiercast import errors
+from tiercast.common import limits
 
 WAIT_S = 15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
 POLL_INTERVAL_S = 0.25

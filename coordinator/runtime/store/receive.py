@@ -21,17 +21,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.hop import probe, streams
-from coordinator.host import clock, event_loop, logs, settings
+from coordinator.host import event_loop, logs
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime.store import artifact_copy, copies, engine, handover, next_group
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal
-from coordinator.support import redaction
 from coordinator.trust import authority, sealing
+from tiercast import errors
+from tiercast.common import clock, limits, redaction, settings
 
 ORDER: Final = next_group.ORDER
 PROBLEM_FILE: Final = "store.said"

@@ -18,7 +18,7 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
@@ -34,6 +34,7 @@ from coordinator.store import commands, mvcc
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import log
 from coordinator.trust import signing
+from tiercast import errors
 
 STORE = "the store"
 

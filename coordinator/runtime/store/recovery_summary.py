@@ -13,7 +13,7 @@ from coordinator.mic.state import keys, rollout_store
 from coordinator.propagation.protocol import objects
 from coordinator.runtime.store import recovery
 from coordinator.store import commands
-from coordinator.support import wording
+from tiercast.common import wording
 
 _RUN, _RECEIVED = ("site runs", "sites run"), ("site has received", "sites have received")
 

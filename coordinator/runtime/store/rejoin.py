@@ -14,12 +14,13 @@ import pathlib
 import shutil
 from collections.abc import Iterator
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.runtime import server_state
 from coordinator.runtime.store import files, handover, member_setup
 from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
+from tiercast import errors
 
 _FILE_HINT = "pass as FILE the handover file that `tiercast store members -o` wrote, which lists the members"
 

@@ -15,9 +15,9 @@ from typing import Protocol
 import anyio
 import anyio.to_thread
 
-from coordinator import errors
 from coordinator.host import logs
-from coordinator.support import redaction
+from tiercast import errors
+from tiercast.common import redaction
 
 DIRECTORY = "snapshots"
 EVERY_S = 3600.0

@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from typing import Final, Self
 
-from coordinator import errors
 from coordinator.store import commands, mvcc, paged_reads, port, tree, watch
+from tiercast import errors
 
 _REFUSALS: Final[Mapping[str, type[errors.TiercastError]]] = {
     "lease_gone": errors.NotFoundError,

@@ -7,7 +7,7 @@ another minute. A closed connection is replaced within seconds.
 import socket
 from typing import Final
 
-from coordinator import limits
+from tiercast.common import limits
 
 _KEEPALIVES: Final = 3
 

@@ -11,15 +11,17 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from coordinator import effects, errors, role
+from coordinator import effects, role
 from coordinator.config import job_parameters
-from coordinator.host import logs, settings
-from coordinator.support import job_messages, redaction, units
+from coordinator.host import logs
 from nodeagent.roles import process, process_params
 from nodeagent.roles.jobs import following
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import process_tree, program, server_order, startup
 from nodeagent.supervision import machine, orphans, output
+from tiercast import errors
+from tiercast.api import job_messages
+from tiercast.common import redaction, settings, units
 
 _LOG = logs.Log("job")
 _replace = msgspec.structs.replace

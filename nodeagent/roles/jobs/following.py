@@ -7,9 +7,9 @@ import pathlib
 
 import anyio
 
-from coordinator.support import job_messages
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Mode
+from tiercast.api import job_messages
 
 DECISION_S = 120.0  # a server that has just started, or a failover in progress, has decided by then
 POLL_S = 0.5

@@ -17,11 +17,12 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import model, rollout_settings
 from coordinator.host import logs, procfs
-from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import file_check, process_tree, program, sandbox, startup
 from nodeagent.supervision import job_folder, server_time
+from tiercast.api import job_messages
+from tiercast.common import redaction, units
 
 CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
 _LOG = logs.Log("job")

@@ -6,9 +6,9 @@ import msgspec
 
 from coordinator import role
 from coordinator.config import job_parameters
-from coordinator.support import units
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import schedule as schedules
+from tiercast.common import units
 
 SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0

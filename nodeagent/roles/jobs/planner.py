@@ -13,9 +13,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator.support import job_messages
 from nodeagent.roles.jobs import schedule as schedules
 from nodeagent.supervision import job_folder
+from tiercast.api import job_messages
 
 CLOCK_STEP_S = 3 * 3600.0  # as in cron, a larger step means that the clock was wrong and has been corrected
 RESTART_S = 5.0  # a time that passed while the role was only restarting has not been missed

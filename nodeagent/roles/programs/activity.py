@@ -22,15 +22,15 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import effects, limits, role
+from coordinator import effects, role
 from coordinator.config import standby
 from coordinator.host import compatibility, logs, procfs, safe_files, ticks
-from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, mode_tracker, program, watching
 from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, InstanceMode
 from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
+from tiercast.common import limits, redaction, units
 
 POLL_INTERVAL_S = 0.2
 SETTLED_POLL_FACTOR = 10

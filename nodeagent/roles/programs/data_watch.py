@@ -14,8 +14,8 @@ import pathlib
 import msgspec
 
 from coordinator.host import procfs
-from coordinator.support import atomic_file
 from nodeagent.supervision import active_state, instance_data
+from tiercast.common import atomic_file
 
 EVERY_S = 2.0
 FILES_PER_S = 100

@@ -3,9 +3,9 @@
 import anyio
 
 from coordinator import role
-from coordinator.support import redaction
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, program, sandbox
+from tiercast.common import redaction
 
 CHECK_TIMEOUT_S = 30.0
 REHEARSED_S = 10.0  # the preparation of a revision waits for it

@@ -16,10 +16,10 @@ import anyio
 
 from coordinator import role
 from coordinator.host import logs
-from coordinator.support import units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 from nodeagent.supervision import spec
+from tiercast.common import units
 
 PAUSE_S = 0.25
 SHARE_OF_TIMEOUT = 0.9

@@ -10,9 +10,9 @@ import anyio.abc
 import anyio.streams.buffered
 
 from coordinator.config import expansion
-from coordinator.support import redaction
 from nodeagent.roles import durations, ports, probe_params
 from nodeagent.roles.programs import captured, program
+from tiercast.common import redaction
 
 LINE_BYTES = 64 * 1024
 SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows

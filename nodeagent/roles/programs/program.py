@@ -17,11 +17,12 @@ import msgspec
 from coordinator import effects, role
 from coordinator.artifacts import store
 from coordinator.config import artifact_references, secret_references
-from coordinator.host import compatibility, safe_files, settings
+from coordinator.host import compatibility, safe_files
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
 from nodeagent.supervision import accounts, control_group, limit_note, orphans, port_holders
+from tiercast.common import settings
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 

@@ -3,9 +3,10 @@ file next to the log.
 """
 
 from coordinator import effects
-from coordinator.support import program_messages, redaction
 from nodeagent.roles import process_params
 from nodeagent.supervision import exits, output
+from tiercast.api import program_messages
+from tiercast.common import redaction
 
 OUTPUT_LINES = 5
 

@@ -14,10 +14,9 @@ import anyio.to_thread
 
 from coordinator import effects, role
 from coordinator.config import model
-from coordinator.host import settings
-from coordinator.support import redaction
 from nodeagent.roles import process_params
 from nodeagent.supervision import child_setup, machine_errors, orphans
+from tiercast.common import redaction, settings
 
 
 def forbids_new_privileges(params: process_params.ProcessParams) -> bool:

@@ -10,11 +10,11 @@ import pathlib
 
 import anyio
 
-from coordinator import limits, role
+from coordinator import role
 from coordinator.config import long_stops
-from coordinator.support import wording
 from nodeagent.roles.programs import program
 from nodeagent.supervision import ready_marks
+from tiercast.common import limits, wording
 
 PAUSE_S = 0.2
 

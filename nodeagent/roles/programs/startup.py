@@ -7,9 +7,9 @@ import pathlib
 import anyio
 
 from coordinator import effects, role
-from coordinator.support import redaction
 from nodeagent.roles.programs import file_check, program
 from nodeagent.supervision import machine, machine_errors, output
+from tiercast.common import redaction
 
 TAIL_BYTES = 200
 

@@ -13,9 +13,9 @@ import anyio
 import anyio.lowlevel
 
 from coordinator.host import ticks
-from coordinator.support import backoff
 from nodeagent.roles import durations
 from nodeagent.roles.programs import captured, notify_socket, probes, program, readiness
+from tiercast.common import backoff
 
 PROBE_FIRST_S = 0.05
 PROBE_SLOWEST_S = 1.0

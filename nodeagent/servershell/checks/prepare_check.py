@@ -16,8 +16,8 @@ from coordinator import names, role
 from coordinator.config import expansion
 from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
-from coordinator.support import redaction
 from nodeagent.supervision import orphans, port_holders, role_errors
+from tiercast.common import redaction
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message

@@ -10,11 +10,12 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.config import expansion, secret_references
-from coordinator.host import clock, logs, settings
+from coordinator.host import logs
 from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
 from nodeagent.servershell.checks import prepare_check
 from nodeagent.supervision import role_errors, secret_cache
+from tiercast.common import clock, settings
 
 AT_ONCE = 4
 SECRETS_POLL_S = 0.05

@@ -9,9 +9,9 @@ from coordinator import effects, names
 from coordinator.hop import bundle_forwarder, driver
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import messages
-from coordinator.support import job_messages
 from nodeagent.servershell import core
 from nodeagent.servershell.requests import job_requests
+from tiercast.api import job_messages
 
 NAME = "server.agent"  # no role can have this name
 

@@ -8,17 +8,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
 from coordinator.config import secret_references
 from coordinator.hop import credentials, driver
-from coordinator.host import logs, settings
+from coordinator.host import logs
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import redaction
 from coordinator.trust import secret_transfer
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import secret_needs, server_needs
 from nodeagent.supervision import memory_directory, orphans, secret_cache
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 VERIFY_S = 60.0  # how soon a copy that was damaged or deleted on this server is fetched again
 BODY_POLL_S = 0.5  # the body of a prepared revision arrives after its target, without a notification

@@ -11,15 +11,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.config import published_keys, references, topology
 from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
-from coordinator.host import settings
 from coordinator.propagation.keys import hash_tree, snapshot
-from coordinator.support import key_names, wording
 from nodeagent.servershell import core
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import key_names, limits, settings, wording
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
 INLINE_KEYS = 1000  # a larger response is built in a thread

@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.config import expansion, topology
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.protocol import objects
-from coordinator.support import service_messages
+from tiercast.api import service_messages
 
 
 class LocalRole(msgspec.Struct, frozen=True):

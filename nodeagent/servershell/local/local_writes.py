@@ -10,16 +10,15 @@ from typing import Literal
 import anyio
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.config import published_keys, topology, upward_keys
 from coordinator.hop import credentials, driver
-from coordinator.host import settings
 from coordinator.propagation.keys import hash_tree
-from coordinator.support import units, wording
 from nodeagent.servershell import core
 from nodeagent.servershell.local import local_keys, send_bursts
 from nodeagent.servershell.outbox import log, spool, uplink
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits, settings, units, wording
 
 Kind = Literal["put", "delete", "send"]
 ID_CHARACTERS = 200

@@ -8,8 +8,8 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from coordinator.client.portable import agent
-from coordinator.host import clock, settings
+from tiercast.common import clock, settings
+from tiercast.connection.portable import agent
 
 
 @contextlib.contextmanager

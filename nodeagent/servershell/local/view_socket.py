@@ -26,13 +26,14 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
-from coordinator.support import measurements, metric_catalogue, redaction, service_messages
+from coordinator.support import metric_catalogue
 from nodeagent.servershell.local import local_keys, local_view, local_writes
 from nodeagent.servershell.outbox import log
+from tiercast import errors
+from tiercast.api import kv, measurements, service_messages
+from tiercast.common import limits, redaction
 
 _LOG = logs.Log("window")
 CROWDED_RATIO, RELIEVED_RATIO = 0.9, 0.8  # they differ, so that short connections cause no stream of acks

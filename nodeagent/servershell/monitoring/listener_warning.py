@@ -4,8 +4,9 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator import limits, role
+from coordinator import role
 from coordinator.support import connection_errors
+from tiercast.common import limits
 
 
 class ListenerWarning:

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from coordinator import effects, names
 from coordinator.host import process_tree, procfs
-from coordinator.support import machine_facts
 from nodeagent.supervision import orphans
+from tiercast.api import machine_facts
 
 _PROBLEMS = (OSError, ValueError, IndexError)
 _LOCAL_WITHOUT_DEVICE = frozenset({"zfs"})

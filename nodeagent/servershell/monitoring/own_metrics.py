@@ -8,10 +8,12 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import role
-from coordinator.host import error_count, procfs, settings
+from coordinator.host import error_count, procfs
 from coordinator.propagation.protocol import messages, server_status
-from coordinator.support import measurements, metric_catalogue, program_messages
+from coordinator.support import metric_catalogue
 from nodeagent.servershell.monitoring import status
+from tiercast.api import measurements, program_messages
+from tiercast.common import settings
 
 _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"

@@ -6,8 +6,8 @@ import anyio
 import msgspec
 from anyio.streams import buffered
 
-from coordinator.host import settings
-from coordinator.support import measurements
+from tiercast.api import measurements
+from tiercast.common import settings
 
 WITHIN_S = 1.0
 RESPONSE_BYTES = 256 * 1024

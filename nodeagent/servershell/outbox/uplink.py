@@ -10,7 +10,6 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.config import upward_keys
 from coordinator.hop import driver, streams
 from coordinator.hop.outbox import pipe
@@ -18,9 +17,11 @@ from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.child import parent_search, subscriber
 from coordinator.propagation.outbox import messages, sending
-from coordinator.support import backlog, backoff, redaction
 from coordinator.trust import authority, signing, statements
 from nodeagent.servershell.outbox import spool
+from tiercast import errors
+from tiercast.api import backlog
+from tiercast.common import backoff, limits, redaction
 
 LINGER_S = 10.0  # further entries within this time need no new TLS handshake
 GATHER_S = 0.2  # after a batch that has emptied the outboxes; every batch costs two signatures and a commit

@@ -14,9 +14,10 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import errors
 from coordinator.host import safe_files
-from coordinator.support import exec_messages, redaction, wording
+from tiercast import errors
+from tiercast.api import exec_messages
+from tiercast.common import redaction, wording
 
 DIGEST_BYTES = 1024 * 1024
 

@@ -19,12 +19,11 @@ import anyio
 import anyio.abc
 import anyio.to_thread
 
-from coordinator import effects, errors, limits, role
+from coordinator import effects, role
 from coordinator.config import exec_policy, model, topology
-from coordinator.host import clock, logs, machine_addresses, settings
+from coordinator.host import logs, machine_addresses
 from coordinator.propagation import operations, site_reader
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages
 from nodeagent.servershell import core
 from nodeagent.servershell.requests import (
     exec_command,
@@ -35,6 +34,9 @@ from nodeagent.servershell.requests import (
     exec_upload,
 )
 from nodeagent.supervision import accounts, orphans
+from tiercast import errors
+from tiercast.api import exec_messages
+from tiercast.common import clock, limits, settings
 
 FORBIDDING_FILE = "no-exec"
 """The file in the server's directory by which the server's owner forbids sessions."""

@@ -8,11 +8,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import effects, errors, names, role
+from coordinator import effects, names, role
 from coordinator.config import active_references, expansion
-from coordinator.host import clock, compatibility, role_types, settings
+from coordinator.host import compatibility, role_types
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import active_state, role_errors, secret_cache
+from tiercast import errors
+from tiercast.common import clock, settings
 
 
 class RunningRole(NamedTuple):

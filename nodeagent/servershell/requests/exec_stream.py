@@ -13,7 +13,7 @@ from collections.abc import Callable
 import anyio
 
 from coordinator.propagation.protocol import exec_orders
-from coordinator.support import exec_messages
+from tiercast.api import exec_messages
 
 READ_BYTES = 64 * 1024
 BUFFER_BYTES = 256 * 1024  # several of the coordinator's largest pieces

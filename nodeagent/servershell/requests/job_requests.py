@@ -11,13 +11,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.config import expansion, job_parameters, references
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import orders
-from coordinator.support import job_messages
 from nodeagent.servershell import core
 from nodeagent.supervision import job_folder
+from tiercast import errors
+from tiercast.api import job_messages
 
 POLL_S = 0.05
 WAIT_S = 6.0  # below the time after which the coordinator gives up on a response

@@ -13,11 +13,11 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import references
-from coordinator.host import settings
 from coordinator.propagation import operations
-from coordinator.support import program_messages
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, limit_note, log_reader
+from tiercast.api import program_messages
+from tiercast.common import settings
 
 POLL_INTERVAL_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0

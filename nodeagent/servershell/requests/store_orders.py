@@ -19,13 +19,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.config import core_params
-from coordinator.host import logs, settings, ticks
+from coordinator.host import logs, ticks
 from coordinator.propagation.protocol import orders
-from coordinator.support import redaction
 from nodeagent.servershell import core
 from nodeagent.supervision import machine
+from tiercast import errors
+from tiercast.common import redaction, settings
 
 ORDER: Final = "store.order"
 PROBLEM_FILE: Final = "store.said"

@@ -13,8 +13,8 @@ from coordinator.config.changes import data_sets
 from coordinator.propagation import mirror
 from coordinator.propagation.failover import departures, naming, records
 from coordinator.propagation.protocol import objects
-from coordinator.support import wording
 from nodeagent.servershell.restarts import site_documents
+from tiercast.common import wording
 
 CHECK_S = 0.5
 PATIENCE_S = 600.0

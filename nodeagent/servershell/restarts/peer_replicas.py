@@ -18,7 +18,7 @@ from typing import Literal, Protocol, TypeAlias, TypeVar
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import applications
 from coordinator.hop import driver, link, streams
 from coordinator.propagation import revision_package, role_states
@@ -26,6 +26,8 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import by_application, messages, restarts
 from coordinator.trust import peers as peers_
 from nodeagent.servershell.restarts import rotation
+from tiercast import errors
+from tiercast.common import limits
 
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
 PIECE_BYTES = streams.REPLICAS.message_bytes // 2

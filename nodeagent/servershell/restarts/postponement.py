@@ -7,10 +7,10 @@ agreed in one round, or have used up their time.
 import math
 from collections.abc import Container, Iterable
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, replica_sets
-from coordinator.host import durations
 from coordinator.propagation.protocol import restarts
+from tiercast.common import durations, limits
 
 AGAIN_S = 2.0  # after a program has postponed the restart
 

@@ -19,9 +19,10 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, replica_sets, shared_secrets, standby, topology
 from coordinator.propagation.protocol import restarts, rotation_progress
+from tiercast.common import limits
 
 OPEN_POLL_S = 1.0
 CLOSED_POLL_S = 8.0  # the wait for a window may last for days

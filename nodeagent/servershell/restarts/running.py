@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import applications, expansion, model, release_labels, replica_sets, secret_references
 from coordinator.propagation import mirror, needs, revision_package
 from coordinator.propagation.child import object_verifier, prepared_body
@@ -45,6 +45,7 @@ from nodeagent.servershell.restarts import (
     rotation,
     site_documents,
 )
+from tiercast import errors
 
 
 class _Conflict(msgspec.Struct, frozen=True):

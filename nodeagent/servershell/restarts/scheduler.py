@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import applications
 from coordinator.propagation import operations
 from coordinator.propagation.child import subscriber
@@ -19,6 +19,7 @@ from coordinator.propagation.parent import requests, restart_permits
 from coordinator.propagation.protocol import by_application, messages
 from nodeagent.servershell import events
 from nodeagent.servershell.restarts import running, running_set
+from tiercast import errors
 
 _IDS = 1 << 40  # for the requests of one scheduler
 _RETURN_ID = 1  # for giving a permit back; the ids of the questions begin at 3

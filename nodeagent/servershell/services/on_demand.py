@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import anyio.abc
 
 from coordinator.hop import driver, parent_requests, streams
-from coordinator.support import service_messages
 from nodeagent.servershell import core
+from tiercast.api import service_messages
 
 if TYPE_CHECKING:
     from nodeagent.servershell.services import directory

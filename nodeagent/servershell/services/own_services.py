@@ -10,9 +10,9 @@ import msgspec
 
 from coordinator import role
 from coordinator.propagation.protocol import messages
-from coordinator.support import service_messages
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
+from tiercast.api import service_messages
 
 
 def with_current_states(

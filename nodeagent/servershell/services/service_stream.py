@@ -8,10 +8,10 @@ the connection instead.
 
 import msgspec
 
-from coordinator import errors
 from coordinator.hop import streams
-from coordinator.support import service_messages
 from nodeagent.servershell.restarts import peer_replicas
+from tiercast import errors
+from tiercast.api import service_messages
 
 REPORT_BYTES = 4 * 1024 * 1024  # more than 10,000 services of one server
 

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion, standby
-from coordinator.host import logs, procfs, safe_files, settings
+from coordinator.host import logs, procfs, safe_files
 from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
-from coordinator.support import atomic_file, redaction
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import active_state, exits, instance_data, machine, renewals
 from nodeagent.supervision.active_state import Mode
+from tiercast.common import atomic_file, redaction, settings
 
 BLOCKED_S = 5.0
 """An instance that cannot start gives way after this time, which lets it fall back to its last good settings first."""

@@ -20,18 +20,20 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
-from coordinator.host import compatibility, logs, settings, ticks
+from coordinator.host import compatibility, logs, ticks
 from coordinator.propagation import mirror
 from coordinator.propagation.failover import naming, protection, records, site
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import activity, messages
-from coordinator.support import group_states, redaction
 from nodeagent.servershell import core
 from nodeagent.servershell.standbys import active_roles, votes
 from nodeagent.supervision import active_state
+from tiercast import errors
+from tiercast.api import group_states
+from tiercast.common import redaction, settings
 
 EVERY_S = 1.0
 CHANGING_S = 0.25

@@ -8,8 +8,8 @@ from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import explanations, naming, succession, voting
 from coordinator.propagation.protocol import activity
-from coordinator.support import wording
 from nodeagent.servershell.standbys import votes
+from tiercast.common import wording
 
 
 class Request(msgspec.Struct, frozen=True):

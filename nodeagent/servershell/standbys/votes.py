@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion, standby
-from coordinator.host import logs, settings
+from coordinator.host import logs
 from coordinator.propagation.failover import (
     comparison,
     copies,
@@ -32,9 +32,10 @@ from coordinator.propagation.failover import (
     voting,
 )
 from coordinator.propagation.protocol import activity
-from coordinator.support import atomic_file, disk_thread, redaction
+from coordinator.support import disk_thread
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
+from tiercast.common import atomic_file, redaction, settings
 
 FILE = "votes"
 _LOG = logs.Log("servershell.failover")

@@ -6,11 +6,11 @@ import os
 from collections.abc import Iterable
 
 from coordinator import names
-from coordinator.client.portable import agent
 from coordinator.config import topology
-from coordinator.host import compatibility, logs, settings
+from coordinator.host import compatibility, logs
 from coordinator.propagation import mirror
-from coordinator.support import redaction
+from tiercast.common import redaction, settings
+from tiercast.connection.portable import agent
 
 _LOG = logs.Log("servershell")
 

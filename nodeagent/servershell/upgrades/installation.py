@@ -15,10 +15,11 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, program
+from coordinator import program
 from coordinator.artifacts import release
 from nodeagent.installer import install, launcher
 from nodeagent.servershell.upgrades import upgrade
+from tiercast import errors
 
 
 class Installation(Protocol):

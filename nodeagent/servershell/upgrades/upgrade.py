@@ -16,11 +16,12 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, model, release_labels, topology
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks
 from nodeagent.servershell.workers import node, node_refresh
+from tiercast.common import limits
 
 PROBATION_S = 180.0  # three restarts of a worker process, and two heartbeats of a metered site
 PROOF_S = 3.0  # for a server without a line, which nothing else delays

@@ -5,11 +5,12 @@ The wanted state and the running state are stored separately. An acknowledgement
 sent it exits.
 """
 
-from coordinator import features, limits, names
+from coordinator import features, names
 from coordinator.config import applications, long_stops, references, topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.servershell.workers import dormancy, replacement
 from nodeagent.supervision import machine
+from tiercast.common import limits
 
 UNKNOWN = ("params", "unknown_type")
 """The error codes with which a worker process rejects a role type or parameters that it does not support."""

@@ -27,7 +27,6 @@ import msgspec
 
 from coordinator.config import references, topology
 from coordinator.host import error_count, logs, safe_files
-from coordinator.support import atomic_file, redaction
 from nodeagent.supervision import (
     active_state,
     control_group,
@@ -38,6 +37,7 @@ from nodeagent.supervision import (
     spec,
     state_links,
 )
+from tiercast.common import atomic_file, redaction
 
 OWN = (
     spec.FILE,

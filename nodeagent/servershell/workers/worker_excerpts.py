@@ -1,10 +1,11 @@
 """Cuts the excerpts of a document for the worker processes."""
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import core_params, document_keys, excerpts, expansion, model
 from coordinator.propagation.protocol import messages, objects, versions
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import site_documents
+from tiercast.common import limits
 
 
 class Excerpts:

@@ -5,9 +5,9 @@ import collections
 import itertools
 import operator
 
-from coordinator import limits
-from coordinator.client import connections
 from tests.support import store_history
+from tiercast.common import limits
+from tiercast.connection import connections
 
 _THROUGH_RUNTIME = "the form for a given runtime, through which both clients call the documented methods"
 _GENERATOR = "a method of every generator, which the loop over a watch calls or which only ends the watch"

@@ -11,11 +11,11 @@ import random
 import re
 import time
 
-from coordinator.apitypes import kv
-from coordinator.client import api_client, key_requests
 from tests.drill.keys import balancers, checks, faults
 from tests.drill.keys import system as systems
 from tests.support import conditions, outage_system
+from tiercast.api import kv
+from tiercast.connection import api_client, key_requests
 
 PROGRAMS = {"blocking": (outage_system.OPERATOR, "n1"), "asyncio": ("n2", "n2")}
 """The machine on which each program runs, and the server whose local socket it uses."""

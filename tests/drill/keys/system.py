@@ -8,11 +8,10 @@ import pathlib
 import re
 import sys
 
-from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.client import api_client, https, key_requests
-from coordinator.host import contexts
 from tests.support import conditions, outage_system
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.connection import api_client, contexts, https, key_requests
 
 BRANCH = ("n1", "n2")
 SHOP_PORT = 8000

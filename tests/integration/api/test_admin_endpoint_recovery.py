@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from coordinator import limits
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
+from tiercast.common import limits
 
 pytestmark = pytest.mark.integration
 

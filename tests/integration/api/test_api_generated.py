@@ -18,16 +18,16 @@ import hypothesis
 import msgspec
 import pytest
 
-from coordinator import limits
 from coordinator.api import openapi
 from coordinator.api.http import server
 from coordinator.api.responses import problems, statuses
-from coordinator.apitypes import base, routes
-from coordinator.host import clock, disk, metrics
+from coordinator.host import disk, metrics
 from coordinator.mic import service
 from coordinator.mic.backup import export
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world, openapi_requests
+from tiercast.api import base, routes
+from tiercast.common import clock, limits
 
 pytestmark = pytest.mark.integration
 

@@ -11,13 +11,14 @@ import msgspec
 import pytest
 import yarl
 
-from coordinator import errors, limits
 from coordinator.api.http import connections, server
 from coordinator.api.responses import problems
-from coordinator.apitypes import base, routes, views
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from coordinator.runtime.roles import ws
 from tests.support import conditions, fake_mic
+from tiercast import errors
+from tiercast.api import base, routes, views
+from tiercast.common import clock, limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

@@ -10,12 +10,14 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.api.http import answer_cache, event_stream, forwarding, server
-from coordinator.apitypes import base as apitypes_base
-from coordinator.apitypes import routes, views
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from tests.support import conditions, fake_mic
+from tiercast import errors
+from tiercast.api import base as apitypes_base
+from tiercast.api import routes, views
+from tiercast.common import clock, limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

@@ -22,14 +22,16 @@ import anyio.to_thread
 import pytest
 from aiohttp import web
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.api.http import connections, server
-from coordinator.apitypes import base
 from coordinator.cli import deferred
-from coordinator.client import api_client, https
-from coordinator.host import clock, contexts, metrics
+from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.support import conditions, fake_mic, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import clock
+from tiercast.connection import api_client, contexts, https
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -136,7 +138,7 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
     [
         ("kv get key", set()),
         ("kv put key value", set()),
-        ("status", {"coordinator.apitypes.base"}),
+        ("status", {"tiercast.api.base"}),
     ],
 )
 async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, needed):
@@ -156,11 +158,11 @@ import sys
 from coordinator.cli import deferred
 deferred.install()
 import difflib
-from coordinator.support import redaction
+from tiercast.common import redaction
 assert "heapq" not in sys.modules
 assert difflib.get_close_matches("staus", ["status"]) == ["status"]
 redaction.CHAIN = 3
-assert sys.modules["coordinator.support.redaction"].CHAIN == 3
+assert sys.modules["tiercast.common.redaction"].CHAIN == 3
 import json.decoder
 assert json.decoder.JSONDecodeError is json.JSONDecodeError
 for name in deferred.MODULES:

@@ -11,12 +11,13 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api.http import server
-from coordinator.apitypes import base, views
-from coordinator.host import clock, metrics
+from coordinator.host import metrics
 from tests.integration.api import test_cli_process as process
 from tests.support import conditions, fake_mic, installation
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.common import clock
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

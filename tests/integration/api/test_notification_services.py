@@ -16,7 +16,6 @@ import trustme
 from aiohttp import test_utils, web
 from aiosmtpd import smtp
 
-from coordinator.apitypes import base, problems, secrets
 from coordinator.config import receivers
 from coordinator.mic.external import connections
 from coordinator.mic.problems import deferrals, mailing, notifying, outbox
@@ -30,6 +29,7 @@ from tests.unit.coordinator.mic.test_mic_notifications import (
     watch,
 )
 from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, not_ready
+from tiercast.api import base, problems, secrets
 
 pytestmark = pytest.mark.anyio
 MAIL = {"format": "email", "from": "tiercast@acme.example", "to": ["ops@acme.example"], "after": "0s"}

@@ -15,8 +15,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from coordinator import errors, names, role
-from coordinator.apitypes import base
+from coordinator import names, role
 from coordinator.config import core_params, model
 from coordinator.mic.servers import ws_certificate as servers_ws_certificate
 from coordinator.propagation import operations
@@ -24,6 +23,8 @@ from coordinator.runtime.roles import mic, ws, ws_certificate
 from coordinator.trust import certificates, tls
 from tests.integration.servers import test_mic_roles as mic_roles
 from tests.support import builders, mic_world
+from tiercast import errors
+from tiercast.api import base
 
 pytestmark = pytest.mark.integration
 

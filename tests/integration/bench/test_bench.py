@@ -15,8 +15,8 @@ from bench.chain import branch_memory, table
 from bench.peers import systems
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
-from coordinator import errors
 from tests.support import installation, release_builds
+from tiercast import errors
 
 COMMAND = "import sys; from bench.commands import bench; sys.exit(bench(standalone_mode=False))"
 SITES, AGENTS, REVISIONS = 2, 12, 2

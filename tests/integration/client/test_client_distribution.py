@@ -110,7 +110,7 @@ def test_installed_over_the_full_package_the_client_raises_its_exception_classes
     (both / "coordinator").symlink_to(CHECKOUT / "coordinator")
     code = """if True:
         import tiercast
-        from coordinator import errors
+        from tiercast import errors
         try: tiercast.Local().get(1)
         except errors.UsageError as error: print(isinstance(error, tiercast.UsageError))
     """

@@ -10,11 +10,11 @@ import threading
 import pytest
 
 import tiercast
-from coordinator import errors, names
-from coordinator.apitypes import base, kv
-from coordinator.client import time_limits
+from coordinator import names
 from tests.support import conditions, direct_world, idle_time, manual
-from tiercast import aio, leases, rollouts, transport
+from tiercast import aio, errors, leases, rollouts, transport
+from tiercast.api import base, kv
+from tiercast.connection import time_limits
 
 pytestmark = pytest.mark.integration
 on_both_paths = pytest.mark.parametrize("path", ["direct", "https"])

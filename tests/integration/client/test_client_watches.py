@@ -12,13 +12,13 @@ import threading
 import pytest
 
 import tiercast
-from coordinator import limits
-from coordinator.client import portable
-from coordinator.client.portable import runtimes
 from coordinator.mic import dispatch
 from coordinator.mic.kv import previous_values
 from tests.support import conditions, direct_world, etcd_cluster
 from tiercast import aio, direct, transport
+from tiercast.common import limits
+from tiercast.connection import portable
+from tiercast.connection.portable import runtimes
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S

@@ -8,14 +8,14 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api.direct import leader
-from coordinator.apitypes import base, frames
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.store.backends.raft import client_calls, confirmations, core, leadership, messages
 from tests.support import conditions, direct_world
+from tiercast import errors
+from tiercast.api import base, frames
 
 pytestmark = pytest.mark.integration
 WRITERS = 4

@@ -8,15 +8,15 @@ import json
 import anyio.to_thread
 import pytest
 
-from coordinator import errors
 from coordinator.api import openapi
 from coordinator.api.http import server
-from coordinator.apitypes import base
-from coordinator.client import api_client, https, known_addresses, selection
-from coordinator.host import clock, contexts, metrics
+from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.support import conditions, fake_mic, terminal
-from tiercast import direct
+from tiercast import direct, errors
+from tiercast.api import base
+from tiercast.common import clock
+from tiercast.connection import api_client, contexts, https, known_addresses, selection
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

@@ -14,7 +14,7 @@ server = test_python_client_calls.server
 
 HELPERS = """
 import ctypes, gc, os, sys, threading, tiercast
-from coordinator.client import portable
+from tiercast.connection import portable
 
 def join(child):
     assert os.waitpid(child, 0)[1] == 0

@@ -22,10 +22,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from bench import ports
 from coordinator import names
 from coordinator.api.etcd import listener, refusals, spans
-from coordinator.apitypes import base, routes
 from coordinator.config import core_params, model
 from coordinator.domains import accounts
-from coordinator.host import clock
 from coordinator.mic import service
 from coordinator.mic.request import context
 from coordinator.mic.servers import revoke
@@ -33,6 +31,8 @@ from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.trust import authority, certificates, tokens
 from tests.support import mic_world
+from tiercast.api import base, routes
+from tiercast.common import clock
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 WAIT_S = 60.0

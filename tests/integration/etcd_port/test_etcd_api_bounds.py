@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from bench import ports
-from coordinator import limits, names
+from coordinator import names
 from coordinator.api.etcd import listener, service, watches
 from coordinator.domains import accounts, scopes
 from coordinator.mic.kv import limit_usage
@@ -21,6 +21,7 @@ from coordinator.store import commands, port
 from coordinator.trust import authority, certificates, tokens
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.support import conditions, resource_metrics
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 

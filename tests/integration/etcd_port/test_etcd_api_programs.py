@@ -11,11 +11,11 @@ import pytest
 
 from bench import ports
 from coordinator.api.etcd import listener
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.trust import authority, certificates
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.support import manual
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 Verb = base.Verb

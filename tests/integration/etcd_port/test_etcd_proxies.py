@@ -16,9 +16,9 @@ import pytest
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
 from bench import ports
-from coordinator import limits
 from coordinator.api.etcd import budgets
 from tests.security import test_etcd_hostile_peers as hostile_peers
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 ADDRESS = hostile_peers.ADDRESS

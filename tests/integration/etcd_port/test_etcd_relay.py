@@ -5,11 +5,12 @@ import anyio.abc
 import pytest
 
 from bench import ports
-from coordinator import errors, names
+from coordinator import names
 from coordinator.runtime.roles import etcd_relay
-from coordinator.support import endpoints
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import endpoints
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 HOST = "127.0.0.1"

@@ -10,13 +10,13 @@ import grpc.aio
 import pytest
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
-from coordinator import limits
 from coordinator.api.etcd import grpc_server
 from coordinator.domains import accounts
 from coordinator.hop import handshake_queue
 from coordinator.store.backends import memory
 from coordinator.support import tcp
 from tests.security import test_etcd_hostile_peers as hostile_peers
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 CODE = grpc.StatusCode

@@ -8,8 +8,7 @@ import os
 import anyio
 import pytest
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import backups, base, kv
+from coordinator import names
 from coordinator.mic.backup import export
 from coordinator.mic.problems import of_system
 from coordinator.mic.state import keys, leadership
@@ -17,6 +16,9 @@ from coordinator.store import commands
 from coordinator.store.backends.etcd import access, latency, space
 from coordinator.store.backends.etcd import store as etcd
 from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
+from tiercast import errors
+from tiercast.api import backups, base, kv
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 MIB = 1024 * 1024

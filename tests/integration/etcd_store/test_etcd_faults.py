@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, history_marks
 from coordinator.store.backends.etcd import store as etcd
 from coordinator.store.backends.raft.disk import snapshot
 from tests.support import conditions, etcd_cluster, idle_time
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 

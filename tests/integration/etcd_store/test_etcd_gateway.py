@@ -10,10 +10,10 @@ import trustme
 from aiohttp import web
 
 from bench import ports
-from coordinator import errors
 from coordinator.runtime.store import inspect
 from coordinator.store.backends.etcd import access, gateway, messages, status, transactions
 from tests.support import etcd_cluster, idle_time, mic_world
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 """For tests that count what is sent: a request is repeated if its response is late."""

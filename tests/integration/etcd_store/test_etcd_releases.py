@@ -4,11 +4,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from coordinator import errors
 from coordinator.runtime.store import inspect
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import store
 from tests.support import etcd_cluster, etcd_releases
+from tiercast import errors
 
 pytestmark = [
     pytest.mark.integration,

@@ -9,12 +9,12 @@ import pytest
 
 import tiercast
 from bench.demo import addresses, observe
-from coordinator import errors, limits
-from coordinator.client import key_requests
-from coordinator.client.portable import runtimes
 from tests.integration import two_site_cluster
 from tests.support import conditions, etcd_cluster, loaded_commands
-from tiercast import direct_requests
+from tiercast import direct_requests, errors
+from tiercast.common import limits
+from tiercast.connection import key_requests
+from tiercast.connection.portable import runtimes
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.story]
 

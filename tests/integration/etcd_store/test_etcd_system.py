@@ -10,12 +10,12 @@ import pytest
 
 from bench.demo import addresses, cleanup, observe
 from bench.demo import cluster as demo_cluster
-from coordinator import errors, limits
-from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import key_histories
 from tests.integration import two_site_cluster as clusters
 from tests.support import conditions, etcd_cluster, etcd_releases, files_in_use, loaded_commands
+from tiercast import errors
+from tiercast.common import limits, settings
 
 pytestmark = [
     pytest.mark.story,

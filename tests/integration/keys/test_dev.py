@@ -175,8 +175,8 @@ def test_a_directory_keeps_its_keys_through_a_kill_taken_ports_and_a_revoked_tok
 
 PRINT_COORDINATOR_PORT = """
 import tiercast
-from coordinator.client import api_client
-from coordinator.apitypes import kv
+from tiercast.connection import api_client
+from tiercast.api import kv
 print(tiercast.Client()._api.call(api_client.Ask(path="/api/admin/v1/kv/endpoints")).as_(kv.Endpoints).endpoints[0].port)
 """
 

@@ -5,10 +5,7 @@ import types
 import anyio
 import pytest
 
-from coordinator import limits
 from coordinator.api.etcd import listener
-from coordinator.apitypes import base, frames, kv
-from coordinator.host import settings
 from coordinator.mic.keyspace import site_quota
 from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import of_sites, of_system
@@ -16,10 +13,11 @@ from coordinator.propagation.outbox import receiving
 from coordinator.runtime.relay import port_usage
 from coordinator.runtime.roles import direct_listener
 from coordinator.runtime.store import control_socket
-from coordinator.support import backlog
 from nodeagent.servershell.monitoring import role_metrics
 from tests.support import conditions, direct_world
 from tests.tidy import tree
+from tiercast.api import backlog, base, frames, kv
+from tiercast.common import limits, settings
 
 pytestmark = pytest.mark.integration
 MIB = 1024 * 1024

@@ -8,12 +8,12 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, kv
 from coordinator.config import core_params, model
 from coordinator.runtime.roles import mic, ws
 from tests.integration.servers import test_mic_roles as mic_roles
 from tests.support import builders, mic_world
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.integration
 QUOTA_BYTES = 64 * 1024

@@ -18,9 +18,8 @@ import pytest
 
 import tiercast
 from bench.demo import addresses, cluster
-from coordinator import errors
 from tests.support import conditions, loaded_commands, manual
-from tiercast import aio, leases, transport
+from tiercast import aio, errors, leases, transport
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.programs, pytest.mark.system]
 

@@ -15,12 +15,12 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cleanup, cluster, observe
-from coordinator import errors, limits
-from coordinator.apitypes import kv
-from coordinator.client import api_client, https, key_requests
-from coordinator.host import contexts
 from tests.integration import two_site_cluster as clusters
 from tests.support import both_stores, collectors, etcd_cluster, files_in_use, loaded_commands
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits
+from tiercast.connection import api_client, contexts, https, key_requests
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd]
 

@@ -16,14 +16,13 @@ import yaml
 
 import tiercast
 from bench.demo import addresses, cluster
-from coordinator import limits
 from coordinator.cli import exits
-from coordinator.client import portable
-from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
 from tests.support import both_stores, loaded_commands, manual, small_client
 from tiercast import aio, leases, transport
+from tiercast.common import limits, settings
+from tiercast.connection import portable
 
 pytestmark = [
     pytest.mark.integration,

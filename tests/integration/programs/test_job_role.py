@@ -5,12 +5,12 @@ import pathlib
 import msgspec
 import pytest
 
-from coordinator.support import job_messages
 from nodeagent.roles import job_type
 from nodeagent.supervision import active_state, job_folder
 from tests.integration import nodes
 from tests.integration.programs.test_process_role import asynchronous
 from tests.support import conditions
+from tiercast.api import job_messages
 
 pytestmark = pytest.mark.integration
 CATALOGUE = {job_type.TYPE.name: job_type.TYPE}

@@ -15,10 +15,11 @@ import msgspec
 import pytest
 
 from coordinator import effects
-from coordinator.host import clock, procfs
+from coordinator.host import procfs
 from nodeagent.supervision import launcher, machine, orphans, output, supervisor
 from tests.integration import processes
 from tests.support import conditions
+from tiercast.common import clock
 
 pytestmark = pytest.mark.integration
 

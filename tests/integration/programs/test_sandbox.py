@@ -15,11 +15,11 @@ import pytest
 
 from coordinator import effects, role
 from coordinator.config import model
-from coordinator.support import job_messages
 from nodeagent import testing
 from nodeagent.roles import job_type, process_type
 from nodeagent.supervision import job_folder, launcher, orphans
 from tests.support import conditions
+from tiercast.api import job_messages
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
 USER = pwd.getpwnam("daemon")

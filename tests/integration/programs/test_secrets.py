@@ -11,14 +11,14 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cleanup, observe
-from coordinator import errors, limits
-from coordinator.apitypes import routes
-from coordinator.client import api_client, https
-from coordinator.host import contexts
 from coordinator.support import zstd
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
 from tests.support import conditions, loaded_commands
+from tiercast import errors
+from tiercast.api import routes
+from tiercast.common import limits
+from tiercast.connection import api_client, contexts, https
 
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
 pytestmark = [

@@ -12,13 +12,14 @@ from contextlib import asynccontextmanager
 import pytest
 import uvloop
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import credentials, dial, link, serve
-from coordinator.host import clock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority, peers
 from tests.integration import linkends
 from tests.support import conditions
+from tiercast import errors
+from tiercast.common import clock, limits
 
 pytestmark = pytest.mark.integration
 

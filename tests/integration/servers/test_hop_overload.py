@@ -7,12 +7,12 @@ import time
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import credentials, dial, handshake_queue, serve, tls_session
-from coordinator.host import clock
 from coordinator.support import tcp
 from coordinator.trust import authority
 from tests.security import cluster, test_connection_floods
+from tiercast.common import clock, limits
 
 ADDRESS = "127.0.0.1"
 WAITED_S = 0.2

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from bench.demo import cluster
-from coordinator import limits
 from tests.integration import joinworld, two_site_cluster
 from tests.support import files_in_use, loaded_commands
+from tiercast.common import limits
 
 pytestmark = pytest.mark.story
 

@@ -13,11 +13,12 @@ import coordinator.api.etcd
 from bench import ports
 from coordinator import role
 from coordinator.config import core_params
-from coordinator.host import error_count, event_loop, settings, unix_socket
+from coordinator.host import error_count, event_loop, unix_socket
 from coordinator.runtime.roles import etcd_relay, mic
 from coordinator.support import connection_errors, tcp
 from tests.integration.servers import test_mic_roles as roles
 from tests.support import conditions
+from tiercast.common import settings
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

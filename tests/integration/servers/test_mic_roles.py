@@ -16,10 +16,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from coordinator import names, role
-from coordinator.apitypes import base
 from coordinator.config import core_params, model
 from coordinator.hop import credentials, driver
-from coordinator.host import clock, disk, settings
+from coordinator.host import disk
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
@@ -30,6 +29,8 @@ from coordinator.runtime.roles import dc, mic, ws
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.trust import authority, certificates, signing, tls
 from tests.support import builders, mic_world
+from tiercast.api import base
+from tiercast.common import clock, settings
 
 pytestmark = pytest.mark.integration
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.config import model
-from coordinator.host import clock, disk, lock, procfs, settings, unix_socket
+from coordinator.host import disk, lock, procfs, unix_socket
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.trust import authority
 from nodeagent.main import control_client, run_server
@@ -23,6 +23,8 @@ from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import orphans
 from tests.support import conditions, files_in_use, installation
+from tiercast import errors
+from tiercast.common import clock, limits, settings
 
 ADDRESS = "127.0.77.1"
 DEADLINE_S = 60.0
@@ -66,7 +68,7 @@ class Server:
         self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=given)
 
     def command(self) -> list[str]:
-        code = "import signal; from coordinator import limits; "
+        code = "import signal; from tiercast.common import limits; "
         for number, patience_s in PATIENCE_S.items():
             text = f"lambda *_: setattr(limits, 'READY_TIMEOUT_S', {patience_s})"
             code += f"signal.signal({number:d}, {text}); "

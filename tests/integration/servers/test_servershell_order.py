@@ -8,12 +8,12 @@ import anyio
 import pytest
 
 from coordinator import effects, names
-from coordinator.host import clock, settings
 from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import run_server
 from nodeagent.servershell import events, shell
 from nodeagent.supervision import orphans
 from tests.integration.servers import test_servershell
+from tiercast.common import clock, settings
 
 pytestmark = pytest.mark.integration
 NODE = names.NodeName("hello1")

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors
 from coordinator.host import disk as disks
 from coordinator.mic import startup
 from coordinator.mic.state import high_water_mark
@@ -23,6 +22,7 @@ from coordinator.runtime.store import files
 from coordinator.store import commands
 from coordinator.store.backends.raft import member
 from tests.support import builders, conditions, loop_disk, mic_world, store_writer
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.real_timeouts("store")]
 

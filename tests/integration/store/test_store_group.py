@@ -10,10 +10,11 @@ from collections.abc import AsyncIterator
 import pytest
 import trustme
 
-from coordinator import errors, limits
 from coordinator.store import commands, port
 from coordinator.store.backends.raft import client_calls, core, member, transport
 from tests.support import conditions, idle_time, store_group
+from tiercast import errors
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

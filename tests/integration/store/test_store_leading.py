@@ -5,10 +5,10 @@ import pathlib
 
 import pytest
 
-from coordinator import errors
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import forwarding
 from tests.support import conditions, store_group
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster
-from coordinator import errors, limits
-from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
+from tiercast import errors
+from tiercast.common import limits, settings
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.system, pytest.mark.timeout(480)]
 

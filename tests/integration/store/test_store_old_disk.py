@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from coordinator import errors
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import files, journal
 from tests.support import conditions, store_disk, store_group
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

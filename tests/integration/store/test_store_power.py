@@ -12,10 +12,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors
 from coordinator.store import commands
 from coordinator.store.backends import raft
 from tests.support import conditions, loop_disk, store_writer
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.real_timeouts("store")]
 

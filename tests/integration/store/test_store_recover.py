@@ -10,7 +10,6 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from coordinator import limits
 from coordinator.hop import ledger
 from coordinator.host import disk
 from coordinator.propagation import mirror
@@ -18,6 +17,7 @@ from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, store_page
+from tiercast.common import limits
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
 

@@ -8,9 +8,9 @@ import time
 import pytest
 
 from bench.store import group as groups
-from coordinator import errors
 from coordinator.store import commands
 from tests.support import store_network
+from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.root]
 CUT_S = 17.0  # TCP alone retransmits after 15 s and then after 29 s

@@ -9,8 +9,8 @@ import subprocess
 import pytest
 
 from bench.demo import addresses, cluster
-from coordinator.host import contexts
 from tests.support import conditions, installation, store_network
+from tiercast.connection import contexts
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.root, pytest.mark.timeout(480)]
 

@@ -10,9 +10,8 @@ import pytest
 from playwright.async_api import expect
 
 from coordinator import names
-from coordinator.apitypes import base, jobs, migration, stages, views
-from coordinator.support import machine_facts
 from tests.support import browser, fake_mic, fake_mic_holds, fake_mic_programs
+from tiercast.api import base, jobs, machine_facts, migration, stages, views
 
 HOSTILE = "<img src=x onerror=alert(1)>'\"</script>{{7*7}}\N{RIGHT-TO-LEFT OVERRIDE}"
 PAGES = (

@@ -7,8 +7,8 @@ import pytest
 import yaml
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, people
 from tests.support import browser, mic_world, simulated_chain
+from tiercast.api import base, people
 
 pytestmark = [
     pytest.mark.anyio,

@@ -8,9 +8,9 @@ import anyio
 import pytest
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, kv, secrets
 from coordinator.mic.restarts import restart_status
 from tests.support import browser, mic_world, simulated_chain
+from tiercast.api import base, kv, secrets
 
 pytestmark = [
     pytest.mark.anyio,

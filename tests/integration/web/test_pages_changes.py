@@ -10,8 +10,8 @@ import pytest
 from playwright.async_api import expect
 
 from coordinator import names
-from coordinator.apitypes import base, steps, views
 from tests.support import browser, fake_mic
+from tiercast.api import base, steps, views
 
 pytestmark = [
     pytest.mark.anyio,

@@ -5,8 +5,8 @@ import base64
 import pytest
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, kv, people
 from tests.support import browser, mic_world, simulated_chain
+from tiercast.api import base, kv, people
 
 pytestmark = [
     pytest.mark.anyio,

@@ -26,12 +26,13 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
 from coordinator.runtime import server_state
 from coordinator.runtime.store import recovery
-from coordinator.support import group_states, service_tracker
+from coordinator.support import service_tracker
 from nodeagent.basedrole import fallback, follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell.downloads import secret_needs
 from nodeagent.servershell.restarts import planning, revert_timer, running
+from tiercast.api import group_states
 
 BUGS = {}
 STORIES = {}

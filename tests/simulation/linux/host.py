@@ -14,7 +14,6 @@ import time
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from coordinator.artifacts import worker
-from coordinator.client.portable import runtimes
 from coordinator.hop import link, tls_transport
 from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
@@ -32,6 +31,7 @@ from nodeagent.supervision import launcher as real_launcher
 from tests.simulation.linux import launcher, loop, sockets, versions
 from tests.simulation.linux.kernel import KERNEL
 from tiercast import direct
+from tiercast.connection.portable import runtimes
 
 
 def install():

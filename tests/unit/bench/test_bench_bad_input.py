@@ -18,7 +18,7 @@ from bench import commands, measures, showing, signals
 from bench.peers import client_group, systems
 from bench.propagation import checks, program, programs, run, running_system
 from bench.propagation.report import results
-from coordinator import errors
+from tiercast import errors
 
 NEED = checks.Need(agents=100, links_of_one=100, document_bytes=1024, programs=3)
 ONE = measures.Measure(bench="herd", case="ten", figure="all_back_ms", value=3.0)

@@ -8,7 +8,7 @@ import pytest
 from bench.demo import cluster
 from bench.peers import client_group, etcd_clients, guarantees, nats_clients
 from bench.propagation import running_system
-from coordinator import errors
+from tiercast import errors
 
 REVISION = bytes((0, 0, 0, 7))
 

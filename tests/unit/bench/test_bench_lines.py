@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from bench.lines import emulator, model
-from coordinator import errors
+from tiercast import errors
 
 SYN, ACK = 0x02, 0x10
 HERE, SECOND_SITE = socket.inet_aton("127.0.0.1"), socket.inet_aton("198.18.0.2")

@@ -16,7 +16,7 @@ from bench import commands, machine, measures
 from bench import saved as bench_saved
 from bench.propagation import cpu_load, loop_delay, running_system
 from bench.propagation.report import growth_series, html_page, png_plots, results, svg_plots
-from coordinator import errors
+from tiercast import errors
 
 
 def result(system: str = "tiercast", **changes: object) -> results.Result:

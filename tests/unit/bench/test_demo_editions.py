@@ -3,9 +3,9 @@
 import pytest
 
 from bench.demo import addresses, cluster, documents, engine, preflight
-from coordinator import errors
 from coordinator.config import reading
 from coordinator.host import role_types
+from tiercast import errors
 
 EDITIONS = (documents.EXAMPLE, documents.CHANGE, documents.WITHOUT_NORTH, documents.CORRECTED)
 

@@ -6,10 +6,10 @@ import typing
 import pytest
 
 from coordinator import features, program
-from coordinator.apitypes import compatibility
 from coordinator.config import grants, model, receivers
 from coordinator.propagation.protocol import messages
 from tests.released import formats, registry, releases, type_lines
+from tiercast.api import compatibility
 
 HOW_TO_ADD = "add a line to IN_DOCUMENTS in coordinator/features.py"
 REJECTED = {"health.done"}

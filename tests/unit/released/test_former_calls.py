@@ -4,14 +4,14 @@ import types
 
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, stages
 from coordinator.config import expansion
 from coordinator.config.changes import diff
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state.rollout_record import Policy
 from tests.released import python_names
 from tests.support import branches
+from tiercast import errors
+from tiercast.api import base, stages
 
 pytestmark = pytest.mark.anyio
 WINDOW = "22:00-05:00"

@@ -6,8 +6,6 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import (
     completion,
     exits,
@@ -19,9 +17,11 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import change, in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import printing, releases
-from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
 from coordinator.host import revision_number
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client, waiting
 
 _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run", "--output")
 

@@ -7,9 +7,6 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import (
     exits,
     migration_wait,
@@ -21,10 +18,13 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import findings, plan_text, printing, releases, rollouts
-from coordinator.client import api_client, waiting
 from coordinator.config.changes import removal_guard
-from coordinator.host import durations
-from coordinator.support import trace_context, wording
+from coordinator.support import trace_context
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import prepare as apitypes_prepare
+from tiercast.common import durations, wording
+from tiercast.connection import api_client, waiting
 
 AGAIN_S = 30.0  # a request without a response is repeated for this long, with the same idempotency key
 AGAIN_PAUSE_S = 1.0

@@ -3,11 +3,11 @@
 import click
 import msgspec
 
-from coordinator.apitypes import stages
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.host import revision_number, yes_option
+from tiercast.api import stages
+from tiercast.connection import api_client
 
 
 @click.command(epilog=options.examples("tiercast rollout confirm", "tiercast confirm --revision 43"))

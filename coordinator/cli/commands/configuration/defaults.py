@@ -2,13 +2,14 @@
 
 from collections.abc import Sequence
 
-from coordinator import errors, role
-from coordinator.apitypes import base
+from coordinator import role
 from coordinator.cli import session
-from coordinator.client import api_client
 from coordinator.config import reading
 from coordinator.config.compiler import running
 from coordinator.host import compatibility
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client
 
 ASSUMED = "note: this result uses the defaults of a new system"
 

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session, sources
 from coordinator.cli.commands.configuration import plan
 from coordinator.cli.output import plan_text, printing
-from coordinator.client import api_client
 from coordinator.config import reading
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.connection import api_client
 
 ACTIVE = "active"
 

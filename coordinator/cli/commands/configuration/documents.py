@@ -5,18 +5,18 @@ for an application's section, and `upload` saves a draft on the coordinator.
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import application_filter, exits, options, session, sources, token_rights
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.client import api_client
 from coordinator.config import equivalence, model, reading, rollout_settings
-from coordinator.config import findings as config_findings
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
 from coordinator.config.reading import application_sections, section_index
 from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import findings as config_findings
+from tiercast.connection import api_client
 
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
 

@@ -10,14 +10,14 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
 from coordinator.cli.commands.configuration import change, in_steps, review, rollout_options
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.cli.text_editor import EditedFiles
-from coordinator.client import api_client
 from coordinator.config import model
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client
 
 IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time
 UNATTENDED_ATTEMPTS = 10  # without a terminal, the editor may be a script that never gives up

@@ -5,15 +5,15 @@ from collections.abc import Iterator, Sequence
 import click
 import msgspec
 
-from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, printing
-from coordinator.client import api_client
 from coordinator.config import notation, reading
 from coordinator.config.changes import text_rendering
 from coordinator.config.reading import explanation
-from coordinator.support import redaction
+from tiercast.api import base
+from tiercast.common import redaction
+from tiercast.connection import api_client
 
 _COMMENT_COLUMN = 52
 

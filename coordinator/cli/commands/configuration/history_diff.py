@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator.apitypes import base, views
 from coordinator.cli import exits, session
 from coordinator.cli.output import plan_text, printing, releases
-from coordinator.client import api_client
+from tiercast.api import base, views
+from tiercast.connection import api_client
 
 
 def print_history(

@@ -9,12 +9,12 @@ from typing import Any
 
 import click
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import completion
 from coordinator.cli import options as shared_options
-from coordinator.client import api_client
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import wording
+from tiercast.connection import api_client
 
 ALL = -1
 

@@ -4,11 +4,11 @@ import urllib.parse
 
 import click
 
-from coordinator.apitypes import migration as apitypes_migration
 from coordinator.cli import exits, migration_wait, options, rollout_wait, session, token_rights
 from coordinator.cli.output import migrations, printing
-from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
+from tiercast.api import migration as apitypes_migration
+from tiercast.connection import api_client
 
 
 @click.group(

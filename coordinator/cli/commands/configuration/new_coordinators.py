@@ -9,14 +9,16 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.cli import session, sources
 from coordinator.cli.output import document_text
-from coordinator.client import api_client
 from coordinator.config import core_params, document_pair, equivalence, expansion, model, redundancy, topology
 from coordinator.config.reading import section_index
-from coordinator.support import endpoints, name_lists
+from coordinator.support import name_lists
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import endpoints
+from tiercast.connection import api_client
 
 FILE = "system.yaml"
 CONNECT_S, POLL_S = 30.0, 0.5  # a server that has just been started connects within seconds

@@ -6,12 +6,12 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import exits, options, plan_file, session, sources
 from coordinator.cli.commands.configuration import plan_offline, rollout_options
 from coordinator.cli.output import findings, plan_text, printing
-from coordinator.client import api_client
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client
 
 
 @click.command(

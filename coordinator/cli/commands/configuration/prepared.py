@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli import options as shared_options
 from coordinator.cli.output import printing
-from coordinator.client import api_client, waiting
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import prepare as apitypes_prepare
+from tiercast.common import wording
+from tiercast.connection import api_client, waiting
 
 POLL_S = 1.0
 PREPARED = waiting.PREPARED

@@ -4,8 +4,6 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base, forecast, forecast_text
 from coordinator.cli import (
     rollout_wait,
     session,
@@ -13,9 +11,11 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import in_steps, plan
 from coordinator.cli.output import findings, plan_text
-from coordinator.client import api_client
 from coordinator.config import identities
 from coordinator.config.changes import removal_guard, renames
+from tiercast import errors
+from tiercast.api import base, forecast, forecast_text
+from tiercast.connection import api_client
 
 
 class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):

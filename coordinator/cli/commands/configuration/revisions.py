@@ -4,15 +4,16 @@ import urllib.parse
 
 import click
 
-from coordinator import errors, names
-from coordinator.apitypes import base, views
+from coordinator import names
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands.configuration import history_diff
 from coordinator.cli.output import printing, releases
-from coordinator.client import api_client, waiting
 from coordinator.config import notation
 from coordinator.host import revision_number
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.common import wording
+from tiercast.connection import api_client, waiting
 
 
 @click.command()

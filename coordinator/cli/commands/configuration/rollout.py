@@ -6,18 +6,18 @@ import urllib.parse
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import forecast_text, traces
-from coordinator.apitypes import migration as apitypes_migration
-from coordinator.apitypes import stages as apitypes_stages
 from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait, token_rights
 from coordinator.cli.commands import status
 from coordinator.cli.commands.configuration import confirm, migration, rollout_options
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
-from coordinator.client import api_client
 from coordinator.host import command_group, revision_number, yes_option
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import forecast_text, traces
+from tiercast.api import migration as apitypes_migration
+from tiercast.api import stages as apitypes_stages
+from tiercast.common import wording
+from tiercast.connection import api_client
 
 WHICH = click.argument(
     "which", required=False, default="active", metavar="[REVISION]", shell_complete=completion.revisions

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from coordinator import errors
 from coordinator.cli import options, token_rights
-from coordinator.client import api_client
+from tiercast import errors
+from tiercast.connection import api_client
 
 VARIABLE = "TIERCAST_STAGES"
 

@@ -12,8 +12,6 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import (
     kv_listing,
@@ -23,9 +21,11 @@ from coordinator.cli.commands.keys import (
     kv_requests,
 )
 from coordinator.cli.output import printing
-from coordinator.client import api_client, key_requests
 from coordinator.host import command_group, yes_option
-from coordinator.support import decoding, key_names, redaction, wording
+from tiercast import errors
+from tiercast.api import kv as apitypes_kv
+from tiercast.common import decoding, key_names, limits, redaction, wording
+from tiercast.connection import api_client, key_requests
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")

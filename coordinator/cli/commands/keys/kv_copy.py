@@ -14,13 +14,13 @@ from typing import Any, BinaryIO, Final, Literal
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_dumps, kv_requests
 from coordinator.cli.output import printing
-from coordinator.client import api_client, key_requests
-from coordinator.support import decoding, key_names, redaction, wording
+from tiercast import errors
+from tiercast.api import kv as apitypes_kv
+from tiercast.common import decoding, key_names, limits, redaction, wording
+from tiercast.connection import api_client, key_requests
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put

@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.support import key_names, redaction, wording
+from tiercast import errors
+from tiercast.common import key_names, limits, redaction, wording
 
 _ETCD, _CONSUL = "etcdctl get --prefix -w json", "consul kv export"
 _ETCD_START: Final = re.compile(r'\s*\{\s*"(header|kvs|count|more)"')

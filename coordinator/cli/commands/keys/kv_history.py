@@ -7,14 +7,14 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_listing, kv_published, kv_requests
 from coordinator.cli.output import printing
-from coordinator.client import key_requests
 from coordinator.host import yes_option
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import limits, wording
+from tiercast.connection import key_requests
 
 RECENT = 100  # changes of a prefix, unless --limit is given
 UNKNOWN = "unknown"

@@ -5,10 +5,10 @@ from typing import Any
 
 import msgspec
 
-from coordinator.apitypes import kv
 from coordinator.cli import session
 from coordinator.cli.output import printing
-from coordinator.support import wording
+from tiercast.api import kv
+from tiercast.common import wording
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
 

@@ -20,12 +20,12 @@ from typing import Final, NamedTuple
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
-from coordinator.client import api_client, key_requests, time_limits
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv as apitypes_kv
+from tiercast.common import wording
+from tiercast.connection import api_client, key_requests, time_limits
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL

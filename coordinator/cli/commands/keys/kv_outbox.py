@@ -12,14 +12,14 @@ from collections.abc import Sequence
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_lock, kv_programs, kv_published, kv_requests, watchdog
 from coordinator.cli.output import printing
-from coordinator.client import api_client, key_requests, local_socket, taking
-from coordinator.host import durations, yes_option
-from coordinator.support import wording
+from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import durations, limits, wording
+from tiercast.connection import api_client, key_requests, local_socket, taking
 
 
 def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:

@@ -15,12 +15,12 @@ from types import FrameType
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
 from coordinator.cli.commands.keys import user_command
-from coordinator.client import key_requests
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv as apitypes_kv
+from tiercast.common import wording
+from tiercast.connection import key_requests
 
 SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
 

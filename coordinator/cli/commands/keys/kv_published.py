@@ -8,13 +8,12 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
-from coordinator.client import key_requests, local_socket
-from coordinator.host import durations
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import durations, limits, wording
+from tiercast.connection import key_requests, local_socket
 
 WAIT_S = 60.0
 NAMED = 20  # servers in one message

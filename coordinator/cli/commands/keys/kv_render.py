@@ -5,9 +5,9 @@ import shlex
 
 import click
 
-from coordinator import errors
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_programs, kv_published
+from tiercast import errors
 
 _SHELL_OPERATORS = frozenset({"&&", "||", "|", ";", "&", "<", ">", ">>", "2>", "2>&1"})
 

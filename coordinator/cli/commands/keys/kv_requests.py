@@ -6,10 +6,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, session
-from coordinator.client import api_client, key_requests
+from tiercast import errors
+from tiercast.api import kv as apitypes_kv
+from tiercast.connection import api_client, key_requests
 
 AGAIN_S = 1.0
 _Result = TypeVar("_Result")

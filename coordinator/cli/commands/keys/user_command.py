@@ -13,10 +13,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import IO
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.cli.commands.keys import watchdog
 from coordinator.host import process_tree, procfs
-from coordinator.support import redaction, syscalls
+from coordinator.support import syscalls
+from tiercast import errors
+from tiercast.common import limits, redaction
 
 POLL_S = 0.05
 _left_running: set[int] = set()

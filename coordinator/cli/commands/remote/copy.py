@@ -17,13 +17,13 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import remote
 from coordinator.cli import exits, interrupts, options, session
 from coordinator.cli.commands.remote import progress, sessions, upload
-from coordinator.client import api_client
 from coordinator.host import yes_option
-from coordinator.support import exec_messages, redaction, units
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import redaction, units
+from tiercast.connection import api_client
 
 PARTIAL = ".tiercast-partial"
 OVERLAP_BYTES = 1024  # fetched again when a copy resumes, to notice early that the file is another one

@@ -8,15 +8,15 @@ from collections.abc import Iterator, Sequence
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import exits, fleet, interrupts, options, session
 from coordinator.cli.commands.remote import inputs, results, runs, sessions, terminal
 from coordinator.cli.output import printing
-from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.host import durations, yes_option
-from coordinator.support import wording
+from coordinator.host import yes_option
+from tiercast import errors
+from tiercast.api import remote
+from tiercast.common import durations, limits, wording
+from tiercast.connection import api_client
 
 
 @click.command(

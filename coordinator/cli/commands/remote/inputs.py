@@ -12,9 +12,9 @@ import threading
 from collections.abc import Collection
 from typing import BinaryIO
 
-from coordinator import errors, limits
 from coordinator.cli.commands.remote import sessions
-from coordinator.support import redaction, units
+from tiercast import errors
+from tiercast.common import limits, redaction, units
 
 PIPE_BYTES = 64 * 1024
 REFILL_MS = 5  # a busy writer refills its pipe within this time, which spares a request

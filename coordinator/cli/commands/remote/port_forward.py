@@ -19,13 +19,14 @@ import threading
 import click
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import exits, interrupts, options, session
 from coordinator.cli.commands.remote import inputs, sessions
-from coordinator.client import api_client
 from coordinator.host import yes_option
-from coordinator.support import exec_messages, tcp, wording
+from coordinator.support import tcp
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import limits, wording
+from tiercast.connection import api_client
 
 LOOPBACK = "127.0.0.1"
 CONNECTIONS = limits.EXEC_SERVER_CONNECTIONS  # further ones wait in the listener's backlog

@@ -2,13 +2,13 @@
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import sessions
-from coordinator.client import api_client
-from coordinator.host import durations, transfer_rate
-from coordinator.support import exec_messages, units
+from coordinator.host import transfer_rate
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import durations, units
+from tiercast.connection import api_client
 
 RETRY_S = 3.0
 PROGRESS_S, LOGGED_PROGRESS_S = 0.2, 5.0

@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator.apitypes import remote
 from coordinator.cli import exits, fleet, session
 from coordinator.cli.output import condition_text, printing
-from coordinator.support import exec_messages, units, wording
+from tiercast.api import exec_messages, remote
+from tiercast.common import units, wording
 
 NOT_STARTED = "not-started"
 LINE_BYTES = 64 * 1024  # a longer line is printed in parts

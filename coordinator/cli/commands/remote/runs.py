@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import inputs, results, sessions
-from coordinator.client import api_client
-from coordinator.support import exec_messages, wording
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import limits, wording
+from tiercast.connection import api_client
 
 STOP_S = 8.0  # how long an interrupted command waits for the results
 

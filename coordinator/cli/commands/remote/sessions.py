@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import session
-from coordinator.client import api_client
-from coordinator.support import exec_messages
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import limits
+from tiercast.connection import api_client
 
 EXEC = f"{api_client.ADMIN}/exec"
 WAIT_S = 2.0

@@ -13,11 +13,11 @@ import threading
 import tty
 from collections.abc import Iterator
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import sessions
-from coordinator.support import exec_messages
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import limits
 
 POLL_S = 0.2
 LEAVE = b"\r~."

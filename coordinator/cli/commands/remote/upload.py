@@ -12,12 +12,12 @@ from typing import BinaryIO
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import progress, sessions
-from coordinator.client import api_client
-from coordinator.support import exec_messages, redaction, units
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import redaction, units
+from tiercast.connection import api_client
 
 
 def upload(console: session.Session, source: str, destination: tuple[str, str], on: str, timeout_s: float) -> None:

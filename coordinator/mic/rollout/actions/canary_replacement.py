@@ -4,11 +4,12 @@ the active revision at a site that already runs the staged one.
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.mic.request import context
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import effective, objects
+from tiercast.common import limits
 
 
 def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names.ServerId]:

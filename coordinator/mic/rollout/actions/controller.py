@@ -2,8 +2,6 @@
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config.migration import kinds
 from coordinator.host import logs
 from coordinator.mic.config import prepare_status, returning, reverts, revision_traces
@@ -24,6 +22,8 @@ from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
+from tiercast import errors
+from tiercast.api import base
 
 POLL_S = 0.5  # timers and the reports of single servers do not wake the loop
 TURNS_POLL_S = 1.0  # a server that reconnects waits longer than this for its turn

@@ -7,8 +7,7 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import stages as stage_types
+from coordinator import names
 from coordinator.config import model
 from coordinator.config.changes import diff, transition
 from coordinator.config.migration import rendering, steps
@@ -36,6 +35,9 @@ from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
+from tiercast import errors
+from tiercast.api import stages as stage_types
+from tiercast.common import limits
 
 ABORTED, FAILED = "aborted", "failed"
 MISSED_REVISIONS = 8

@@ -17,7 +17,7 @@ from coordinator.mic.rollout.rules import cohorts, recovered_limits
 from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import restarts
-from coordinator.support import units
+from tiercast.common import units
 
 REASON = "the rollout was paused, stopped or frozen before the recovery"
 

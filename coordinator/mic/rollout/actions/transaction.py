@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import expansion, identities, release_labels
 from coordinator.config.changes import application_changes, change_summary, diff
 from coordinator.host import logs
@@ -51,6 +51,7 @@ from coordinator.propagation import convergence, mirror, signed_revision
 from coordinator.propagation.protocol import effective, objects
 from coordinator.store import commands
 from coordinator.support import trace_context
+from tiercast import errors
 
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry

@@ -5,14 +5,14 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from coordinator.apitypes import forecast
 from coordinator.config import applications as config_applications
 from coordinator.mic.request import context, release_names, rollout_history, tracks
 from coordinator.mic.state import records
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
-from coordinator.support import wording
+from tiercast.api import forecast
+from tiercast.common import wording
 
 UNDO, SOURCE = "undo", "source"
 MESSAGE_CHARACTERS = 60

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import expansion
 from coordinator.config.changes import application_changes, transition
 from coordinator.mic.config import document_source, kept_source, plan
@@ -17,7 +16,8 @@ from coordinator.mic.rollout.actions import undo_notes
 from coordinator.mic.rollout.planning import guards, withdrawn_changes
 from coordinator.mic.rollout.tracks import overtaking, request, write_back
 from coordinator.mic.state.rollout_record import Record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 
 class MigrationNeededError(request.RuleViolationError):

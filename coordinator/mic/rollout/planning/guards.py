@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import expansion, model, published_keys
 from coordinator.config.changes import application_changes, diff, removal_guard, transition
 from coordinator.config.migration import rendering
@@ -23,7 +22,8 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, shared_windows, windows
 from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.state import rollout_record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
 _ACTIONS, _IS_UNLIMITED = "pause|resume|retry|skip|abort", r"(?![^`]*--(?:app|revision))(?=`| --)"

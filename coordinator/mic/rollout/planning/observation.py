@@ -22,7 +22,7 @@ from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence, restart_gate, role_states, server_facts
 from coordinator.propagation.protocol import effective, messages, restarts
-from coordinator.support import wording
+from tiercast.common import wording
 
 CHECK_S = 30.0  # a server that has not checked the revision by then is evaluated by how it runs the revision
 RETURN_S = 120.0  # a canary that cannot get its turn may need the new release for that

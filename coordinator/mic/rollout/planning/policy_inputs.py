@@ -4,7 +4,6 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from coordinator import errors
 from coordinator.config import maintenance_windows, model, rollout_settings, topology
 from coordinator.config.applications import DEFAULT
 from coordinator.config.changes import application_changes, diff, transition
@@ -16,6 +15,7 @@ from coordinator.mic.rollout.rules import joint_settings, policy
 from coordinator.mic.rollout.tracks import composition, request, scopes
 from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects
+from tiercast import errors
 
 
 async def situation_for_change(

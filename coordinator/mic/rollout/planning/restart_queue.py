@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import applications, expansion, model, replica_sets, topology
 from coordinator.mic.config import plan
 from coordinator.mic.request import context, health, tracks
@@ -20,6 +20,7 @@ from coordinator.mic.state import failover, holds, records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence, restart_gate
 from coordinator.propagation.protocol import activity, id_ranges, messages, objects, restarts
+from tiercast.common import limits
 
 SKEW_S = 60.0  # a server whose window opens this soon may already be restarting by its own clock
 QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists

@@ -1,9 +1,9 @@
 """Finds the track that a request about rollouts refers to; see `request.tracks`."""
 
-from coordinator import errors
 from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state.rollout_record import Record
+from tiercast import errors
 
 
 def matches_revision(record: Record, revision: int) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import applications, expansion, maintenance_windows, model
 from coordinator.config.changes import diff
 from coordinator.mic.config import plan
@@ -22,6 +22,7 @@ from coordinator.mic.rollout.tracks import request, write_back
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
 from coordinator.propagation.protocol import objects, restarts
+from tiercast import errors
 
 _Changes = Mapping[names.ServerName, Sequence[objects.PendingChange]]
 _Releases = Sequence[tuple[context.RequestContext, request.Proposal]]

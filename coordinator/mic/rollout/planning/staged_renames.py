@@ -6,7 +6,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state.rollout_record import Record
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 async def conflicts(ctx: context.RequestContext, new: model.Document, *, replaces: bool = False) -> tuple[str, ...]:

@@ -26,7 +26,7 @@ from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
 from coordinator.propagation.protocol import activity
-from coordinator.support import wording
+from tiercast.common import wording
 
 ROLLOUT_ID_BYTES = 3
 

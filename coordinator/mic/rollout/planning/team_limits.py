@@ -12,8 +12,7 @@ Invariants of a team's transaction:
 
 from collections.abc import Collection, Iterable
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import stages
+from coordinator import names
 from coordinator.config import (
     application_parts,
     applications,
@@ -49,7 +48,9 @@ from coordinator.mic.rollout.planning import (
 from coordinator.mic.rollout.tracks import composition, request
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record, State
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import stages
+from tiercast.common import limits, wording
 
 _ASK = "ask an administrator to apply the change"
 

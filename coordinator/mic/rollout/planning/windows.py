@@ -7,7 +7,7 @@ the servers that must not restart yet.
 
 from collections.abc import Iterable, Iterator
 
-from coordinator import errors, features, names
+from coordinator import features, names
 from coordinator.config import (
     applications,
     core_params,
@@ -28,7 +28,8 @@ from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import failover, rollout_record
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import activity, messages
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 CANNOT_WAIT = "the change cannot wait for a maintenance window"
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator.apitypes import base, forecast
+from tiercast.api import base, forecast
 
 
 def combine_applied(parts: Sequence[base.Applied]) -> base.Applied:

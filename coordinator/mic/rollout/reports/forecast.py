@@ -9,8 +9,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import forecast
+from coordinator import names
 from coordinator.config import expansion, maintenance_windows, model, rollout_settings, topology
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.artifacts import usage
@@ -26,6 +25,8 @@ from coordinator.mic.state import failover, holds, membership, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
 from coordinator.propagation.protocol import activity, effective, messages, objects
+from tiercast.api import forecast
+from tiercast.common import limits
 
 INTERRUPTED_SETS = 50  # roles without a template are sets of their own, and there may be thousands
 _CAUSES = (forecast.CHANGE, forecast.EARLY, forecast.HANDOVER, forecast.RESCHEDULED, forecast.WAITING)

@@ -5,9 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from coordinator import features, names
-from coordinator.apitypes import forecast
 from coordinator.config import expansion, model, replica_sets, topology
-from coordinator.host import durations
 from coordinator.mic.request import context
 from coordinator.mic.restarts import projection, rotations, urgent_fixes
 from coordinator.mic.rollout.planning import lost_canaries, replicas, strategy
@@ -16,7 +14,8 @@ from coordinator.mic.state import rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import objects, restarts
-from coordinator.support import wording
+from tiercast.api import forecast
+from tiercast.common import durations, wording
 
 LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_agent"
 STAGES, ROLLOUT, REVERT, SECRET = "stages", "rollout", "revert", "secret"

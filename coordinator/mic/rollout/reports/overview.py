@@ -11,8 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import applications as api
-from coordinator.apitypes import stages
 from coordinator.config import (
     applications,
     artifact_references,
@@ -29,7 +27,9 @@ from coordinator.mic.rollout.reports import missed_changes, release_views, runni
 from coordinator.mic.views import removed_roles
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import by_application, messages
-from coordinator.support import conditions, measurements, metric_catalogue
+from coordinator.support import conditions, metric_catalogue
+from tiercast.api import applications as api
+from tiercast.api import measurements, stages
 
 _WAITS = ("rollout", "freeze", "window", "stage", "connection", "restart")
 """What a site can wait for, starting with the longest wait."""

@@ -6,7 +6,6 @@ import collections
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from coordinator import names
-from coordinator.apitypes import stages
 from coordinator.mic.request import context, health, tracks
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout.planning import faults
@@ -16,6 +15,7 @@ from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, restarts
+from tiercast.api import stages
 
 PROGRAMS = 10  # that a release lists by name
 

@@ -10,12 +10,12 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import applications as api
 from coordinator.config import artifact_references
 from coordinator.config.reading import site_pins
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import kept_source, section_history
 from coordinator.mic.request import context
+from tiercast.api import applications as api
 
 
 class _PinCache(dict[names.Version, Mapping[str, site_pins.Pins]]):

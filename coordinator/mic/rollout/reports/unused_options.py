@@ -6,7 +6,7 @@ from coordinator.mic.request import context, release_names, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import guards
 from coordinator.mic.rollout.tracks import pins, request
-from coordinator.support import wording
+from tiercast.common import wording
 
 _STAGED = "--urgent found nothing to change; to start the staged release itself now, without its stages, add --replace"
 

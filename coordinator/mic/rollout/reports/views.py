@@ -2,8 +2,7 @@
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, migration, prepare, stages
+from coordinator import names
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
@@ -17,7 +16,9 @@ from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, migration, prepare, stages
+from tiercast.common import wording
 
 STAGE_NAMES = 10  # servers that a stage lists by name
 WAITED_NAMES = 50  # servers that a migration lists as blocking it

@@ -12,10 +12,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.config import findings, rollout_settings
+from coordinator import names
+from coordinator.config import rollout_settings
 from coordinator.mic.state import records
 from coordinator.propagation.protocol import effective, objects
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import limits
 
 REST = rollout_settings.REST
 Early = objects.EarlyServers

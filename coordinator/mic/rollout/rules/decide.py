@@ -9,16 +9,15 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import maintenance_windows
 from coordinator.config.migration import kinds, steps
-from coordinator.host import durations
 from coordinator.mic.rollout.rules import cohorts
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import messages, objects
-from coordinator.support import wording
+from tiercast.common import durations, limits, wording
 
 DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
 RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to start again

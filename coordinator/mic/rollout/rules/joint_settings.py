@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 
 from coordinator.config import model, rollout_settings
 from coordinator.mic.rollout.rules import cohorts
-from coordinator.support import units, wording
+from tiercast.common import units, wording
 
 _Sections = Mapping[str, model.Rollout]
 """The `rollout` section of each application."""

@@ -11,13 +11,12 @@ from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import stages as stage_types
 from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
-from coordinator.host import durations
 from coordinator.mic.state.rollout_record import Policy, PolicyValueSource
 from coordinator.propagation.protocol import objects, restarts
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import stages as stage_types
+from tiercast.common import durations, wording
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
 CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted

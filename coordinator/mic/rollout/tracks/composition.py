@@ -10,17 +10,7 @@ from collections.abc import Collection, Iterable
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.config import (
-    application_parts,
-    applications,
-    expansion,
-    findings,
-    model,
-    release_labels,
-    secret_references,
-)
+from coordinator.config import application_parts, applications, expansion, model, release_labels, secret_references
 from coordinator.config.migration import role_references
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
@@ -36,7 +26,9 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, findings
+from tiercast.common import wording
 
 SHARED = applications.DEFAULT
 """The name that stands for the shared part in a set of sections."""

@@ -6,11 +6,11 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator.config import findings
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout.tracks import composition
-from coordinator.support import wording
+from tiercast.api import findings
+from tiercast.common import wording
 
 
 async def with_overlap_warning(

@@ -14,9 +14,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.config import application_parts, equivalence, expansion, findings, grant_fit, model, topology
+from coordinator.config import application_parts, equivalence, expansion, grant_fit, model, topology
 from coordinator.config.migration import merge, role_references
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import (
@@ -31,6 +29,8 @@ from coordinator.mic.migration import merging
 from coordinator.mic.request import context, deploy_rules, tracks
 from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Record
+from tiercast import errors
+from tiercast.api import base, findings
 
 _Prepared = document_source.Prepared
 _Texts = kept_source.Texts

@@ -9,8 +9,6 @@ import contextlib
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config import (
     applications,
     expansion,
@@ -31,7 +29,9 @@ from coordinator.mic.rollout.tracks import composition, pins, request, routing
 from coordinator.mic.secrets import records as secret_records
 from coordinator.mic.secrets import revisions, versions
 from coordinator.mic.state.rollout_record import Record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import wording
 
 _Prepared = document_source.Prepared
 _NO_SOURCE = (

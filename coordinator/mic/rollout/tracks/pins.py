@@ -4,7 +4,7 @@ other sources.
 
 import anyio.to_thread
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config.changes import diff
 from coordinator.config.reading import section_index, site_variables
 from coordinator.mic.config import document_source, kept_source, plan, secret_pins
@@ -15,6 +15,7 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, request
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
+from tiercast import errors
 
 _Prepared = document_source.Prepared
 _Texts = kept_source.Texts

@@ -6,9 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, names
-from coordinator.apitypes import base
-from coordinator.apitypes import stages as stage_types
+from coordinator import names
 from coordinator.config.changes import diff, removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.mic.config import document_source
@@ -16,7 +14,10 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout.rules import policy as policies
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import migrations, rollout_record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import stages as stage_types
+from tiercast.common import wording
 
 _DEFAULTS = stage_types.Options()
 

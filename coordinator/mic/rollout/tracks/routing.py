@@ -9,9 +9,7 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.config import findings, maintenance_windows, model, rollout_settings
+from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.config.changes import application_changes, diff, transition
 from coordinator.config.reading import application_sections
 from coordinator.mic.artifacts import pinning
@@ -22,7 +20,9 @@ from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, grant_edits, lost_source, pins, request, scopes
 from coordinator.mic.state import records
 from coordinator.mic.state.rollout_record import Record
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.api import base, findings
+from tiercast.common import wording
 
 _Prepared = document_source.Prepared
 _SHARED = composition.SHARED

@@ -4,12 +4,12 @@ import contextlib
 from collections.abc import AsyncIterator
 
 from coordinator import names
-from coordinator.apitypes import base
-from coordinator.config import applications, findings, model
+from coordinator.config import applications, model
 from coordinator.config.reading import section_index
 from coordinator.mic.config import document_source, drafts
 from coordinator.mic.request import context
 from coordinator.mic.rollout.tracks import composition, routing
+from tiercast.api import base, findings
 
 
 async def validate(ctx: context.RequestContext, caller: context.Caller, request: base.Validate) -> base.Validated:

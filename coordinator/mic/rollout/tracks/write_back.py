@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.config import applications, model
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.config import plan
@@ -22,6 +21,8 @@ from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
+from tiercast import errors
+from tiercast.common import limits
 
 _Latest = rollout_store.Latest
 _JOINT = tracks.JOINT

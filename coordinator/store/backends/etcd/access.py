@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
-from coordinator.support import endpoints
+from tiercast import errors
+from tiercast.common import endpoints
 
 SCHEME: Final = "etcd"
 PORT: Final = 2379

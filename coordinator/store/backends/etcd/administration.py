@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.store import commands, mvcc, port, tree
 from coordinator.store.backends.etcd import (
     gateway,
@@ -31,6 +31,7 @@ from coordinator.store.backends.etcd import (
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
 from coordinator.support import new_file
+from tiercast import errors
 
 ROOT_BYTES: Final = 4
 # Data is copied in transactions small enough for etcd to accept without nesting.

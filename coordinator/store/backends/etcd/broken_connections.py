@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Iterator
 from typing import Final
 
-from coordinator import errors
+from tiercast import errors
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 """The HTTP/2 client preface and an empty SETTINGS frame."""

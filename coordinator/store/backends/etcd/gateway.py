@@ -12,8 +12,9 @@ import contextlib
 import enum
 from typing import Final, TypeVar
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.store.backends.etcd import access, keys, latency, logins, members, messages, refusals
+from tiercast import errors
 
 CALL_S: Final = 1.8  # deadline of the whole call: a missing quorum must be reported within two seconds
 TURN_S: Final = 0.8  # timeout for one member, if other members are available

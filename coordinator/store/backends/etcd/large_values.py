@@ -18,8 +18,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.store import commands
+from tiercast import errors
+from tiercast.common import limits
 
 # Limit for keys, values and their encoding; etcd rejects requests of 1.5 MiB.
 INLINE_BYTES: Final = 1024 * 1024

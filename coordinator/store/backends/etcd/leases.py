@@ -13,9 +13,9 @@ Invariant: once the conditions fail, no later step of the command has any effect
 
 from typing import Final, Protocol
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import gateway, keys, messages
+from tiercast import errors
 
 # Keys deleted per transaction, each with one compare. With the caller's conditions, they fit into one group.
 AT_ONCE: Final = 48

@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import gateway, keys, large_values, messages, transactions
+from tiercast import errors
 
 FIRST_PAGE: Final = 32  # at most 32 MiB with values of 1 MiB; usually much less
 PAGE_BYTES: Final = 4 * 1024 * 1024

@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store.backends.etcd import messages
-from coordinator.support import wording
+from tiercast import errors
+from tiercast.common import wording
 
 
 class ErrorOutcome(enum.Enum):

@@ -11,8 +11,8 @@ import copy
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from coordinator import errors
 from coordinator.store import port
+from tiercast import errors
 
 AT_ONCE: Final = 8  # requests for one key; further callers wait for a later request
 

@@ -19,8 +19,10 @@ import operator
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.store import history, port
+from tiercast import errors
+from tiercast.common import limits
 
 
 class _Change(NamedTuple):

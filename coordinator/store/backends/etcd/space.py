@@ -12,9 +12,9 @@ import math
 import re
 from typing import Final
 
-from coordinator import errors
 from coordinator.store import port
 from coordinator.store.backends.etcd import gateway, keys, members, messages
+from tiercast import errors
 
 FRESH_S: Final = 5.0  # the status reuses a measurement for this time
 MEASURE_S: Final = 1.0

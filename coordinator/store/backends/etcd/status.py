@@ -8,9 +8,9 @@ restrict the member list too.
 import asyncio
 from typing import Final, TypeVar
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, gateway, keys, members, messages, transactions
+from tiercast import errors
 
 LOCAL_S: Final = 1.0
 HIDDEN: Final = "etcd reports its size, log and leader only to users with the root role"

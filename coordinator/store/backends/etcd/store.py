@@ -19,7 +19,7 @@ from typing import Final, Protocol, Self, TypeVar
 
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import (
     access,
@@ -42,6 +42,8 @@ from coordinator.store.backends.etcd import (
     watcher,
 )
 from coordinator.store.backends.raft.disk import snapshot
+from tiercast import errors
+from tiercast.common import limits
 
 R = TypeVar("R")
 

@@ -24,9 +24,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import keys, large_values, messages
+from tiercast import errors
 
 MAX_OPERATIONS: Final = 128  # etcd's default for --max-txn-ops; per branch, minus our own operations
 WIDTH: Final = 60  # of the outermost branch; the rest of etcd's limit is for nested operations

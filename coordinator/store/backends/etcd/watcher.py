@@ -18,7 +18,6 @@ from typing import Final, Protocol, Self
 import aiohttp
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import (
     administration,
@@ -28,6 +27,7 @@ from coordinator.store.backends.etcd import (
     messages,
     refusals,
 )
+from tiercast import errors
 
 # A frozen member's stream looks like an idle one, so the member is checked after this silence.
 IDLE_S: Final = 2.0

@@ -13,9 +13,10 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal
+from tiercast import errors
 
 MARK: Final = "catching-up"
 RETRY_S: Final = 0.25

@@ -13,9 +13,11 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import effects
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import forwarding, member, pending
+from tiercast import errors
+from tiercast.common import limits
 
 QUORUM_S: Final = 2.0  # how long a caller waits for a leader before it gets NoQuorumError
 # How long to retry for an unknown outcome: enough for a leader failure and two elections.

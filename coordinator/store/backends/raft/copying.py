@@ -17,11 +17,12 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import commands, image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
 from coordinator.support import renamed_fields
+from tiercast import errors
 
 BATCH_BYTES: Final = 1024 * 1024
 BATCH_ENTRIES: Final = 1024

@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import commands
 from coordinator.store.backends.raft import core, messages, pending, proposal_queue
 from coordinator.store.backends.raft.disk import journal
+from tiercast import errors
 
 AHEAD_BYTES: Final = 256 * 1024  # how much a leader may send before it learns that this disk is full
 RETRY_INTERVAL_S: Final = 1.0  # interval between attempts to reserve space on a full disk

@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
     catching_up,
@@ -23,6 +23,7 @@ from coordinator.store.backends.raft import (
     pending,
     transport,
 )
+from tiercast import errors
 
 MAX_PENDING_REQUESTS: Final = (
     1024  # limit on pending requests from other members; the sender retries any that are declined

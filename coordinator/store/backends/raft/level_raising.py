@@ -13,10 +13,10 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from coordinator import errors
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import machine
 from coordinator.store.backends.raft.disk import compaction, snapshot
+from tiercast import errors
 
 
 class LevelUpgrader:

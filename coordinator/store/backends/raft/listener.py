@@ -18,10 +18,10 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from coordinator import limits
 from coordinator.store.backends import silence
 from coordinator.support import connection_errors, tcp
 from coordinator.trust import connection_limit
+from tiercast.common import limits
 
 MAX_HANDSHAKES: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
 

@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from coordinator import limits
 from coordinator.store.backends.raft import core
+from tiercast.common import limits
 
 DISCONNECTED_S: Final = core.ELECTION_S  # a member that is alive has reconnected by then
 SILENT_S: Final = 1.5  # the shortest wait for a member whose connection is still open

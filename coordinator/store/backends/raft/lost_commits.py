@@ -11,10 +11,10 @@ after a read barrier.
 import hashlib
 from collections.abc import Iterable, Mapping
 
-from coordinator import errors
 from coordinator.store import port
 from coordinator.store.backends.raft import catching_up, core, log, messages
 from coordinator.store.backends.raft.disk import journal
+from tiercast import errors
 
 GROUP_CHARACTERS = 12
 

@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import (
     announcements,
@@ -39,7 +39,9 @@ from coordinator.store.backends.raft import (
     proposal_queue,
 )
 from coordinator.store.backends.raft.disk import compaction, files, recovery, snapshot
-from coordinator.support import disk_thread, redaction
+from coordinator.support import disk_thread
+from tiercast import errors
+from tiercast.common import redaction
 
 SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
 SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup

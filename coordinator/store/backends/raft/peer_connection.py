@@ -17,9 +17,10 @@ from typing import Final, Protocol, cast
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.store.backends.raft import messages
 from coordinator.support import connection_errors
+from tiercast import errors
+from tiercast.common import limits
 
 FRAGMENT_BYTES: Final = 256 * 1024
 MESSAGE_BYTES: Final = (

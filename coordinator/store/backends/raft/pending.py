@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
-from coordinator import errors
 from coordinator.store import mvcc, port
 from coordinator.store.backends.raft import log, messages
+from tiercast import errors
 
 RECENT: Final = 256  # results kept for late requests; as many entries as arrive within a round trip
 _NOT_APPLIED: Final = port.TxnResult(False, 0)

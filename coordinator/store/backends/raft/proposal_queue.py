@@ -11,8 +11,8 @@ import asyncio
 from collections import deque
 from typing import Final
 
-from coordinator import errors
 from coordinator.store.backends.raft import log, messages, pending
+from tiercast import errors
 
 BATCH_BYTES: Final = 8 * 1024 * 1024
 QUEUE_BYTES: Final = 128 * 1024 * 1024  # limit on queued commands; further callers wait

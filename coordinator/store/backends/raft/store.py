@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Self
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.store import commands, membership, mvcc, port, watch
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import (
@@ -29,7 +29,9 @@ from coordinator.store.backends.raft import (
     transport,
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
-from coordinator.support import new_file, redaction
+from coordinator.support import new_file
+from tiercast import errors
+from tiercast.common import redaction
 
 
 class RaftStore:

@@ -21,11 +21,13 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, limits, names
+from coordinator import effects, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import listener, messages, peer_connection
 from coordinator.support import connection_errors, renamed_fields, tcp
+from tiercast import errors
+from tiercast.common import limits
 
 PROTOCOL: Final = 1
 # Above this backlog, the connection is closed, because the peer is too far behind to catch up.

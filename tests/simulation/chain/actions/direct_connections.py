@@ -8,15 +8,14 @@ import contextlib
 import msgspec
 
 import tiercast
-from coordinator import errors
-from coordinator.apitypes import kv
 from tests.simulation.chain import registry
 from tests.simulation.chain.actions import coordinators, machines
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import LOCAL_S, NETWORK
-from tiercast import aio
+from tiercast import aio, errors
+from tiercast.api import kv
 
 PREFIX = "/kv/direct/"
 ROUNDS = 3

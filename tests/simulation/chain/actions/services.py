@@ -3,12 +3,12 @@
 import json
 import re
 
-from coordinator import limits
 from tests.simulation.chain import naming, registry
 from tests.simulation.chain.actions import lines
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import sockets
 from tests.simulation.linux.kernel import KERNEL
+from tiercast.common import limits
 
 SILENCE_S = 6.0
 KEPT_S = 26.0

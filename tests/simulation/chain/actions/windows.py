@@ -3,7 +3,6 @@
 import functools
 import pathlib
 
-from coordinator import limits
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import changes
 from tests.simulation.chain.promises import windows
@@ -11,6 +10,7 @@ from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import launcher
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
+from tiercast.common import limits
 
 registry.OPTIONS += ["--urgent", "--urgent"]
 WINDOWS = ("Mon-Sun 01:00-03:00", "Mon-Thu 22:00-05:00, Fri-Sun 10:00-20:00", "Sun 02:00-06:00", "")

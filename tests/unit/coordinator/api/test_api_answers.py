@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from coordinator.api.responses import problems
-from coordinator.apitypes import base, kv, people, routes
-from coordinator.client import api_client
+from tiercast.api import base, kv, people, routes
+from tiercast.connection import api_client
 
 GIVEN = sorted({route.answer for route in routes.ROUTES} - {people.Carried}, key=lambda one: one.__name__)
 """All but the file of a domain, which is given back whole and checked as a request."""

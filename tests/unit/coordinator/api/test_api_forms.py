@@ -8,9 +8,10 @@ import hypothesis
 import pytest
 from hypothesis import strategies
 
-from coordinator import errors, limits
 from coordinator.api.requests import build, parameters
-from coordinator.apitypes import base, routes
+from tiercast import errors
+from tiercast.api import base, routes
+from tiercast.common import limits
 
 DOCUMENT = "schema: tiercast/1\ngeneral: {master_domain: acme}\n"
 

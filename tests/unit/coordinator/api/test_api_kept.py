@@ -5,10 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.api.http import answer_cache, forwarding
-from coordinator.apitypes import base, people, routes
 from tests.support import fake_mic, mic_world
+from tiercast import errors
+from tiercast.api import base, people, routes
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

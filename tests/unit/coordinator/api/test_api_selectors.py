@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator import errors
 from coordinator.api.requests import parameters, selectors
-from coordinator.apitypes import base, routes
+from tiercast import errors
+from tiercast.api import base, routes
 
 
 @pytest.mark.parametrize("values", [[""], [" "], ["north,"], ["north", ""]])

@@ -8,15 +8,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api import openapi
 from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
-from coordinator.apitypes import base, routes, views
 from coordinator.mic import dispatch
 from coordinator.mic.request import context
 from tests.support import fake_mic
+from tiercast import errors
+from tiercast.api import base, routes, views
 
 
 def subclasses(kind: type) -> set[type]:
@@ -47,7 +47,7 @@ def test_whatever_takes_a_body_says_what_may_be_wrong_with_one() -> None:
 
 
 def test_every_code_of_the_error_tree_has_a_status() -> None:
-    ours = ("coordinator.errors", "coordinator.api.")
+    ours = ("tiercast.errors", "coordinator.api.")
     kinds = [kind for kind in subclasses(errors.TiercastError) if kind.__module__.startswith(ours)]
     codes = {getattr(kind, "code") for kind in kinds}  # noqa: B009 a type knows no code
     assert codes - statuses.BY_CODE.keys() == set()

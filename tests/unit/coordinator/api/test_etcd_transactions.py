@@ -5,7 +5,6 @@ import anyio.lowlevel
 import pytest
 from aetcd.rpc import rpc_pb2 as rpc
 
-from coordinator import errors
 from coordinator.api.etcd import refusals, service, transactions
 from coordinator.domains import accounts
 from coordinator.mic import service as mic_service
@@ -14,6 +13,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import mic_world
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 RANKS = 12

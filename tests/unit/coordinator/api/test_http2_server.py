@@ -3,10 +3,10 @@
 import anyio
 import pytest
 
-from coordinator import limits
 from coordinator.api.etcd import http2, http2_server
 from tests.support import http2_client, http2_fuzz
 from tests.support.http2_client import message, settle
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 OK, DEADLINE_EXCEEDED, NOT_FOUND, RESOURCE_EXHAUSTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = map(

@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, digests, people, prepare
+from coordinator.apitypes import digests
 from coordinator.mic.people import domain_export
 from coordinator.store import commands
 from tests.released import check, formats
+from tiercast.api import base, people, prepare
 
 SOURCE = base.Source(files=(base.File("a.yaml", "text"),))
 APPLY = base.Apply(source=SOURCE, message="m")

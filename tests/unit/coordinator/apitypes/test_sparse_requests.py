@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, kv, sparse
 from coordinator.runtime.store import control_socket
+from tiercast.api import base, kv, sparse
 
 TXN = kv.Txn(
     compare=(kv.Compare(key="/a", number=0), kv.Compare(key="/b", target="value", value="x")),

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator.apitypes import unsupported
-from coordinator.apitypes.unsupported import Code, Unsupported
+from tiercast.api import unsupported
+from tiercast.api.unsupported import Code, Unsupported
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import shutil
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.artifacts import content, manifest, pack, retention, sources, store
 from tests.support import artifact_trees
+from tiercast import errors
 
 NOISE = random.Random(1).randbytes(200_000)
 OLD = {

@@ -16,10 +16,11 @@ import zlib
 
 import pytest
 
-from coordinator import errors, limits
 from coordinator.artifacts import archives, byte_code, content, manifest, sources
 from coordinator.support import zstd
 from tests.support import artifact_trees
+from tiercast import errors
+from tiercast.common import limits
 
 FILES = {
     "bin/run": (b"#!/bin/sh\n", 0o755),

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from coordinator import errors
 from coordinator.artifacts import content, increments, sharing, store
 from tests.support import artifact_trees
+from tiercast import errors
 
 A, B, C = (random.Random(seed).randbytes(50_000) for seed in range(3))
 RELEASES = {

@@ -9,8 +9,8 @@ import yaml
 
 from coordinator import names
 from coordinator.api.http import event_stream
-from coordinator.apitypes import applications, base, forecast, views
 from tests.support import application_documents, fake_mic, fake_mic_holds, fake_mic_views, terminal
+from tiercast.api import applications, base, forecast, views
 
 Verb = base.Verb
 PARTS = tuple(

@@ -5,11 +5,11 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from coordinator import errors
-from coordinator.apitypes import artifacts, base
 from coordinator.artifacts import pack, sources
 from coordinator.cli import exits
 from tests.support import artifact_trees, fake_mic_artifacts, terminal
+from tiercast import errors
+from tiercast.api import artifacts, base
 
 Verb = base.Verb
 FILES = {"run": (random.Random(0).randbytes(50_000), 0o755), "now": "run"}

@@ -7,13 +7,13 @@ from typing import Any
 import click
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import completion, session
 from coordinator.cli.commands import describe, logs, restart, status
 from coordinator.cli.commands.configuration import diff
-from coordinator.client import api_client
 from tests.support import terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import api_client
 
 Verb = base.Verb
 

@@ -12,11 +12,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors, names
-from coordinator.client import https
-from coordinator.host import clock, contexts
+from coordinator import names
 from coordinator.trust import authority, certificates, tls
 from tests.support import terminal
+from tiercast import errors
+from tiercast.common import clock
+from tiercast.connection import contexts, https
 
 WALL = clock.SystemClock().wall()
 CLUSTER = names.ClusterId("acme")

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator.apitypes import base
 from coordinator.config import model
 from tests.support import fake_mic, mic_world, terminal
+from tiercast.api import base
 
 Verb = base.Verb
 NEW = "c2=10.1.0.12,c3=10.1.0.13"

@@ -9,8 +9,8 @@ import sys
 import msgspec
 import pytest
 
-from coordinator.apitypes import base
 from tests.support import fake_mic, terminal
+from tiercast.api import base
 
 Verb = base.Verb
 TEXT = "schema: tiercast/1  # ours\nstructure:\n  north:\n    n1: [web9]\n"

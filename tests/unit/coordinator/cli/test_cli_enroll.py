@@ -6,8 +6,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator.apitypes import base
 from tests.support import fake_mic, terminal
+from tiercast.api import base
 
 ENROLL = base.Verb.ENROLL
 

@@ -8,13 +8,12 @@ import types
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import remote
 from coordinator.cli import session
 from coordinator.cli.commands.remote import copy, inputs, port_forward, results
-from coordinator.client import api_client
-from coordinator.host import clock
-from coordinator.support import exec_messages
+from tiercast import errors
+from tiercast.api import exec_messages, remote
+from tiercast.common import clock, limits
+from tiercast.connection import api_client
 
 
 def console(out):

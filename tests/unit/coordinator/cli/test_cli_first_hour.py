@@ -6,11 +6,10 @@ import socket
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, views
-from coordinator.client import api_client, https
-from coordinator.host import contexts
 from tests.support import fake_mic, terminal
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.connection import api_client, contexts, https
 
 Verb = base.Verb
 WHOLE = "schema: tiercast/1\ngeneral: {master_domain: acme}\n"

@@ -7,13 +7,12 @@ import anyio.from_thread
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, jobs
 from coordinator.cli.commands import jobs as jobs_command
-from coordinator.client import api_client
 from coordinator.config import model
 from coordinator.propagation import operations
-from coordinator.support import job_messages
 from tests.support import agent_status, builders, mic_world, terminal
+from tiercast.api import base, job_messages, jobs
+from tiercast.connection import api_client
 
 replace = msgspec.structs.replace
 FINISHED = job_messages.Run("0" * 16, "request", 1.0, "succeeded", 0.5, 0, output_bytes=13)

@@ -5,8 +5,8 @@ import msgspec
 from hypothesis import strategies
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.cli.output import status_summary
+from tiercast.api import base
 
 WORDS = ("converged", "failed", "applying", "stale", "pending", "unknown")
 

@@ -12,11 +12,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.api.http import event_stream
-from coordinator.apitypes import base, views
-from coordinator.client import api_client
 from tests.support import fake_mic, fake_mic_views, terminal
+from tiercast import errors
+from tiercast.api import base, views
+from tiercast.connection import api_client
 
 GOLDEN = pathlib.Path(__file__).parent / "golden"
 REWRITE = bool(os.environ.get("TIERCAST_REWRITE_GOLDEN"))

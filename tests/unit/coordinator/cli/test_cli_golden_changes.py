@@ -12,13 +12,14 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base
-from coordinator.apitypes import holds as apitypes_holds
+from coordinator import names
 from coordinator.cli import until
 from coordinator.config.changes import removal_guard
 from tests.support import fake_mic, fake_mic_holds, terminal
 from tests.unit.coordinator.cli import test_cli_golden
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import holds as apitypes_holds
 
 GOLDEN = pathlib.Path(__file__).parent / "golden_changes"
 REWRITE = bool(os.environ.get("TIERCAST_REWRITE_GOLDEN"))

@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, people
-from coordinator.host import contexts
 from tests.support import fake_mic, fake_mic_people, terminal
+from tiercast.api import base, people
+from tiercast.connection import contexts
 
 GOLDEN = pathlib.Path(__file__).parent / "golden_people"
 REWRITE = bool(os.environ.get("TIERCAST_REWRITE_GOLDEN"))

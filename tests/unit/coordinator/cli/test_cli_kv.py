@@ -7,9 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from tests.support import fake_mic_kv, terminal
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 Verb = base.Verb
 Item = kv.Item

@@ -6,10 +6,10 @@ import json
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, kv
 from coordinator.store.backends.etcd import keys as etcd_keys
 from tests.support import terminal
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 Verb = base.Verb
 VALUES = {b"app/a": b"1\r\n", b"/app/a": bytes(range(256)), b"/kv/a": b"2", "app/é".encode(): b""}

@@ -4,8 +4,8 @@ import base64
 
 import pytest
 
-from coordinator.apitypes import base, kv
 from tests.support import terminal
+from tiercast.api import base, kv
 
 Verb = base.Verb
 KEY = "/kv/flags/a"

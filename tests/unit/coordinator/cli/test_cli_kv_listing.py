@@ -6,10 +6,10 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator import errors
-from coordinator.apitypes import base, kv
-from coordinator.client import key_requests
 from tests.support import terminal
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.connection import key_requests
 
 Verb = base.Verb
 FORGING = kv.Item(key="/kv/a\n44  delete  /kv/b", value="1", mod_revision=43)

@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from coordinator.host import procfs
 from tests.support import terminal
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 Verb = base.Verb
 Item = kv.Item

@@ -9,13 +9,13 @@ import stat
 
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, kv, services
 from coordinator.cli.commands.keys.render import renderer, snapshot, template
-from coordinator.client import local_socket
 from coordinator.config import planned_services, render_check
 from coordinator.config.compiler import sandbox
 from tests.support import manual, source_documents, terminal
+from tiercast import errors
+from tiercast.api import base, kv, services
+from tiercast.connection import local_socket
 
 Verb = base.Verb
 

@@ -5,11 +5,11 @@ import msgspec
 import pytest
 from click import shell_completion
 
-from coordinator.apitypes import base, jobs, views
 from coordinator.cli import file_completion, fleet, line_breaks, main, session
 from coordinator.host import transfer_rate
-from coordinator.support import job_messages, states
+from coordinator.support import states
 from tests.support import fake_mic, fake_mic_programs, terminal
+from tiercast.api import base, job_messages, jobs, views
 
 Verb = base.Verb
 MISSING = base.Problem("not_found", "there is no role shop")

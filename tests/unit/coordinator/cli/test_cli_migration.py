@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.config import model
 from tests.support import fake_mic, fake_mic_migration, terminal
 from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tiercast.api import base
 
 Verb = base.Verb
 REFUSED = base.Problem("refused", "refused by D3: the address of n1 would change", "wait")

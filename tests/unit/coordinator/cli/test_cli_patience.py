@@ -5,9 +5,9 @@ import ssl
 
 import pytest
 
-from coordinator import limits
-from coordinator.client import retry
 from tests.support import terminal
+from tiercast.common import limits
+from tiercast.connection import retry
 
 
 def test_it_tries_again_soon_and_for_a_bounded_time() -> None:

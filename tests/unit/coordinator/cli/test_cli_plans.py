@@ -7,8 +7,8 @@ import stat
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, forecast
 from tests.support import fake_mic, terminal
+from tiercast.api import base, forecast
 
 Verb = base.Verb
 

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, prepare
 from tests.support import fake_mic_prepare, terminal
+from tiercast.api import base, prepare
 
 Verb = base.Verb
 DOCUMENT = """\

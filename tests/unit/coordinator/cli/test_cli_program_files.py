@@ -5,9 +5,9 @@ import pathlib
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, people
-from coordinator.host import contexts
 from tests.support import fake_mic, fake_mic_people, terminal
+from tiercast.api import base, people
+from tiercast.connection import contexts
 
 CREATE, RENEW = base.Verb.TOKEN_CREATE, base.Verb.TOKEN_RENEW
 

@@ -6,10 +6,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, programs, views
-from coordinator.support import program_messages
 from tests.support import fake_mic, fake_mic_programs, terminal
+from tiercast import errors
+from tiercast.api import base, program_messages, programs, views
 
 Verb = base.Verb
 DESCRIBED = fake_mic_programs.DESCRIBED

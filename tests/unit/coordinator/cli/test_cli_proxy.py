@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from coordinator.client import connections, proxy
-from coordinator.client.portable import runtimes
+from tiercast.connection import connections, proxy
+from tiercast.connection.portable import runtimes
 
 
 @pytest.mark.parametrize(

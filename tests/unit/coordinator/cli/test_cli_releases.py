@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator.apitypes import stages
 from coordinator.cli.output import releases
+from tiercast.api import stages
 
 MANY = tuple(f"b{number:03}" for number in range(3, 102))
 

@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, secrets
 from coordinator.cli import exits
 from tests.support import fake_mic, terminal
+from tiercast.api import base, secrets
+from tiercast.common import limits
 
 PUT = base.Verb.SECRET_PUT
 

@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli import session
-from coordinator.host import contexts
 from tests.support import fake_mic, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import contexts
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import webbrowser
 
 import pytest
 
-from coordinator.apitypes import base, people, sso
 from coordinator.cli import exits
-from coordinator.host import contexts
 from tests.support import fake_mic_people, terminal
+from tiercast.api import base, people, sso
+from tiercast.connection import contexts
 
 Verb = base.Verb
 REDIRECT = "/sso/callback?code=c0de&state=5e"

@@ -5,11 +5,11 @@ import ssl
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, stages
 from coordinator.cli.output import role_text
 from coordinator.cli.output import stages as stages_text
-from coordinator.client import connections
 from tests.support import fake_mic_holds
+from tiercast.api import base, stages
+from tiercast.connection import connections
 
 
 @pytest.mark.parametrize(("refused", "word"), [(True, "refused"), (False, "failed")])

@@ -5,9 +5,9 @@ import pathlib
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, programs
 from tests.support import fake_mic_programs, terminal
+from tiercast import errors
+from tiercast.api import base, programs
 
 Verb = base.Verb
 MOVES = "redis1 on n1 stops, then redis2 on n2 becomes active\n"

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import applications, base, stages
 from tests.support import terminal
+from tiercast.api import applications, base, stages
 
 Verb = base.Verb
 ADMINISTRATOR = base.Who("ada", "administrator", "cluster")

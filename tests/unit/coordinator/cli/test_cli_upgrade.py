@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator.apitypes import base, upgrades
 from tests.support import terminal
+from tiercast.api import base, upgrades
 
 
 @pytest.fixture

@@ -8,10 +8,10 @@ import sys
 import click
 import pytest
 
-from coordinator.apitypes import base
 from coordinator.cli import main, streams, usage_hints
 from coordinator.host import command_group
 from tests.support import terminal
+from tiercast.api import base
 
 START = "import sys; from coordinator.cli import start; start.main()"
 

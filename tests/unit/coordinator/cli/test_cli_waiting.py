@@ -6,11 +6,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.cli.output import stages
-from coordinator.client import polling
 from tests.support import fake_mic, fake_mic_holds, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import polling
 
 ROLLOUT = base.Verb.ROLLOUT
 LOST = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")

@@ -12,15 +12,15 @@ import msgspec
 import pytest
 from hypothesis import strategies
 
-from coordinator import errors
 from coordinator.api.responses import statuses
-from coordinator.apitypes import base
 from coordinator.cli import exits, main, session, sources
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.client import https
 from coordinator.config import model, reading
-from coordinator.host import contexts, durations
 from tests.support import builders, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import durations
+from tiercast.connection import contexts, https
 
 
 def subclasses(kind: type) -> set[type]:

@@ -5,7 +5,7 @@ import itertools
 import msgspec
 import pytest
 
-from coordinator.client import api_client, polling
+from tiercast.connection import api_client, polling
 
 RESPONSE_S = 0.02
 

@@ -5,10 +5,10 @@ import json
 import pytest
 import yaml
 
-from coordinator import errors
 from coordinator.config import model, reading
 from coordinator.config.reading import application_sections
 from tests.support import application_documents, source_documents
+from tiercast import errors
 
 HEAD = "# The chain\nschema: tiercast/2\n\napplications:\n"
 SHOP = "  # The shop team\n  shop:\n    variables: {version: 1.10}  # not 1.1\n\n"

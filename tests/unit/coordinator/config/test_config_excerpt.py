@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from coordinator import limits
 from coordinator.config import model
 from coordinator.config.changes import diff, excerpt, rendering, transition
 from tests.support import builders
+from tiercast.common import limits
 
 OLD = builders.large(sites=2, servers=4, roles=30)
 

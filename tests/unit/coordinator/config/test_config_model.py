@@ -61,7 +61,7 @@ def test_a_digest_is_that_of_the_bytes() -> None:
 
 
 MANY_NAMES = """
-from coordinator import limits
+from tiercast.common import limits
 from coordinator.config import model
 names = ["ws1", "mic1", "dc1", *(f"r{number:06}" for number in range(limits.ROLES))]
 params = {"environment": dict.fromkeys(names, "x")}

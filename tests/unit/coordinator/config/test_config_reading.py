@@ -12,11 +12,14 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator import errors, limits, role
-from coordinator.config import findings, model, reading, shape
+from coordinator import role
+from coordinator.config import model, reading, shape
 from coordinator.config.changes import rendering
 from coordinator.config.reading import scalars
 from tests.support import builders
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import limits
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 

@@ -4,10 +4,11 @@ from typing import Any
 
 import pytest
 
-from coordinator import errors, limits
 from coordinator.config import model
 from coordinator.config.changes import diff, removal_guard, undone
 from tests.support import builders
+from tiercast import errors
+from tiercast.common import limits
 
 
 def gone(old: model.Document, change: Any) -> removal_guard.Removals:

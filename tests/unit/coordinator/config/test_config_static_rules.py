@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from coordinator import limits
-from coordinator.config import findings, model, validation
+from coordinator.config import model, validation
 from tests.support import builders
+from tiercast.api import findings
+from tiercast.common import limits
 
 Change = Callable[[Any], object]
 

@@ -2,9 +2,10 @@ from typing import Any
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, initial_document, topology, validation
 from tests.support import builders
+from tiercast.common import limits
 
 C1, N1 = names.ServerName("c1"), names.ServerName("n1")
 NORTH = names.SiteName("north")

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import yaml
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.cli.output import document_text
 from coordinator.config import model, notation, reading
 from tests.support import builders, terminal
+from tiercast import errors
+from tiercast.api import base
 
 MAKEFILE = "\tall:\n\t\tcc\nx \n"
 PARTS = ("general", "domains", "sites", "servers", "roles", "structure")

@@ -5,10 +5,10 @@ import zoneinfo
 
 import pytest
 
-from coordinator import errors
 from coordinator.config import maintenance_windows
 from coordinator.config.reading import repair
 from tests.support import builders
+from tiercast import errors
 
 BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
 

@@ -9,10 +9,10 @@ from coordinator.config import expansion
 from coordinator.config.migration import free_ports, steps
 from coordinator.host import role_types
 from coordinator.propagation.protocol import port_messages
-from coordinator.support import endpoints
 from nodeagent.servershell.checks import port_check
 from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
 from tests.unit.coordinator.config import test_migration_steps as migration_steps
+from tiercast.common import endpoints
 
 N2 = names.ServerName("n2")
 PLACE = endpoints.Endpoint("10.2.0.12", 7402)

@@ -8,8 +8,9 @@ import re
 import pytest
 
 from coordinator import names
-from coordinator.config import findings, reading
+from coordinator.config import reading
 from coordinator.host import role_types
+from tiercast.api import findings
 
 TEXT = """schema: tiercast/1
 general:

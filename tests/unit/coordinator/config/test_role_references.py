@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from coordinator import names
-from coordinator.config import expansion, findings, model, reading, references, topology, validation
+from coordinator.config import expansion, model, reading, references, topology, validation
 from coordinator.config.changes import diff, rendering, transition
 from coordinator.config.rules import versions
 from coordinator.host import role_types
@@ -14,6 +14,7 @@ from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import follower
 from nodeagent.servershell.workers import node
 from tests.support import builders
+from tiercast.api import findings
 
 VALUES = {"address:redis1": "10.2.0.11", "port:redis1": "6379"}
 N1, N2 = names.ServerName("n1"), names.ServerName("n2")

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from coordinator.config import findings, model, validation
+from coordinator.config import model, validation
 from coordinator.host import role_types
 from tests.support import builders
+from tiercast.api import findings
 
 
 def document(**after: list[Any]) -> model.Document:

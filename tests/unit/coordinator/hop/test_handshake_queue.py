@@ -7,10 +7,11 @@ import random
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import handshake_queue
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.protocol import events
+from tiercast.common import limits
 
 COMPUTE, REJECT = handshake_queue.HandshakeAction.COMPUTE, handshake_queue.HandshakeAction.REJECT
 PARENT = events.Parent(names.ServerName("relay"), "10.0.0.1", 7401)

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.hop import ack_batch, driver, link
-from coordinator.host import clock
 from coordinator.propagation.protocol import events, messages, objects, split_acks, wire
 from coordinator.trust import peers
+from tiercast.common import clock, limits
 
 BEAT = messages.Heartbeat(b"", objects.SerialNumbers(), 7)
 SIGN = messages.Heartbeat(b"sign", objects.SerialNumbers(), 7)

@@ -11,10 +11,10 @@ import pytest
 
 from coordinator import names
 from coordinator.hop import driver, ledger
-from coordinator.host import clock
 from coordinator.propagation.protocol import events
 from coordinator.trust import peers
 from tests.simulation import disk
+from tiercast.common import clock
 
 
 class Machine:

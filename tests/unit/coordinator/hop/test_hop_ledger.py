@@ -13,12 +13,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.hop import ledger
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
 from coordinator.support import zstd
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 SIGNER = signing.Signer(names.ClusterId("c1"), b"\1" * 32)
 

@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
-from coordinator import errors
 from coordinator.hop import resolver
 from coordinator.host import proxy_setting
 from coordinator.support import tcp
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 NAME = "hq.acme.example"

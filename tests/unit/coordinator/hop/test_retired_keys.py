@@ -5,11 +5,11 @@ import itertools
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.hop import ledger
 from coordinator.host import disk
 from coordinator.propagation import mirror
 from coordinator.trust import signing
+from tiercast import errors
 
 CLUSTER = "c1"
 OLD, NEW, NEWEST = SIGNERS = [signing.Signer(CLUSTER, bytes([seed]) * 32) for seed in (1, 2, 3)]

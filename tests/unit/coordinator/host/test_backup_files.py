@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from coordinator import errors
 from coordinator.host import passphrase_option
 from coordinator.support import new_file
+from tiercast import errors
 
 WORDS = "green table river stone"
 

@@ -2,8 +2,9 @@
 
 import pytest
 
-from coordinator import errors
-from coordinator.host import compatibility, settings
+from coordinator.host import compatibility
+from tiercast import errors
+from tiercast.common import settings
 
 
 def test_the_variable_accepts_only_the_known_modes():

@@ -11,10 +11,9 @@ import msgspec
 import pytest
 from hypothesis import given, settings, strategies
 
-from coordinator import errors
-from coordinator.client import api_client
-from coordinator.host import contexts, yaml_edit
 from tests.support import terminal
+from tiercast import errors
+from tiercast.connection import api_client, contexts, yaml_edit
 
 BY_HAND = """\
 # my systems

@@ -4,9 +4,8 @@ import os
 
 import pytest
 
-from coordinator import errors
-from coordinator.client import selection
-from coordinator.host import contexts, dev_servers
+from tiercast import errors
+from tiercast.connection import contexts, dev_servers, selection
 
 FIRST, SECOND, THIRD = (contexts.Context(f"https://127.0.0.1:{port}", "ca", "token") for port in (1, 2, 3))
 

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors, limits
-from coordinator.host import clock, lock, logs, metrics, settings
+from coordinator.host import lock, logs, metrics
+from tiercast import errors
+from tiercast.common import clock, limits, settings
 
 
 @pytest.fixture

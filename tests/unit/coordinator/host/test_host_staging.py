@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors, limits
-from coordinator.host import settings, staging
+from coordinator.host import staging
 from coordinator.runtime.store import control_socket
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
+from tiercast import errors
+from tiercast.common import limits, settings
 
 WRITTEN = {
     "store/journal": b"log",

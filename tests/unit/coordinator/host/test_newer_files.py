@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.cli import plan_file
 from coordinator.hop import ledger
 from coordinator.host import disk
@@ -17,6 +16,7 @@ from coordinator.runtime.store import engine, handover
 from coordinator.store.backends.raft.disk import files, journal, records, snapshot
 from coordinator.support import format_number
 from coordinator.trust import authority, passphrases
+from tiercast import errors
 
 MESSAGE = "was written by a newer version of Tiercast"
 

@@ -7,10 +7,10 @@ import subprocess
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.host import contexts
 from tests.support import fake_mic_people, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.connection import contexts
 
 
 def test_the_printed_chmod_closes_the_context_file(tmp_path: pathlib.Path) -> None:

@@ -16,15 +16,18 @@ import msgspec
 import pytest
 
 from bench import compare, saved
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.cli import plan_file
-from coordinator.host import clock, contexts, secret_input
+from coordinator.host import secret_input
 from coordinator.runtime.server_commands import keys, reset_admin
 from coordinator.runtime.store import control_socket, engine
 from coordinator.trust import authority, join_lines
 from nodeagent.main import join_commands, join_server
 from tests.support import fake_mic_people, terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import clock
+from tiercast.connection import contexts
 
 Verb = base.Verb
 PASSWORD = "müde Katze, blaues Haus"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator import errors
-from coordinator.client import http_messages
+from tiercast import errors
+from tiercast.connection import http_messages
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

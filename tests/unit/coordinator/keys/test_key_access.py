@@ -6,17 +6,17 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors
 from coordinator.api.etcd import logins
-from coordinator.apitypes import base, kv, people
 from coordinator.config import core_params
 from coordinator.config.changes import rendering, transition
 from coordinator.hop.keys import journal, replica
-from coordinator.host import clock
 from coordinator.mic.kv import relay_grants
 from coordinator.propagation.keys import grants, messages, origin
 from tests.simulation.published_keys import SIGNER
 from tests.support import people_world, source_documents
+from tiercast import errors
+from tiercast.api import base, kv, people
+from tiercast.common import clock
 
 TOKEN = f"tca_0123456789ab_{'5ec2e7' * 10}beef"
 FLAGS = b"/kv/flags/"

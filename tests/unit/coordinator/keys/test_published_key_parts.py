@@ -9,11 +9,9 @@ import msgspec
 import pytest
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
 from coordinator.api.etcd import refusals, replica_reads
 from coordinator.config import model, published_keys
 from coordinator.hop.keys import journal, replica
-from coordinator.host import clock
 from coordinator.mic.keyspace import site_quota
 from coordinator.propagation.keys import (
     batch_signature,
@@ -27,6 +25,8 @@ from coordinator.propagation.keys import (
 )
 from nodeagent.servershell.local import local_keys
 from tests.simulation.published_keys import KEYRING, SIGNER, content
+from tiercast import errors
+from tiercast.common import clock, limits
 
 SITES = {"north": (b"/kv/flags/", b"/kv/north/"), "south": (b"/kv/flags/", b"/kv/south/")}
 

@@ -8,12 +8,11 @@ import msgspec
 import pytest
 
 import tiercast
-from coordinator import errors, names
-from coordinator.apitypes import base
-from coordinator.client import api_client, polling
-from coordinator.host import contexts
+from coordinator import names
 from tests.support import conditions
-from tiercast import rollouts, transport
+from tiercast import errors, rollouts, transport
+from tiercast.api import base
+from tiercast.connection import api_client, contexts, polling
 
 
 class Api:

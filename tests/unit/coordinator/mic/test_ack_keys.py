@@ -1,8 +1,8 @@
 import pytest
 
-from coordinator import errors
 from coordinator.mic.keyspace import ack_keys
 from coordinator.store import watch
+from tiercast import errors
 
 A, B = b"/acks/north/n1", b"/acks/south/s1"
 

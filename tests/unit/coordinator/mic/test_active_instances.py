@@ -6,14 +6,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import effects, errors, names
-from coordinator.host import procfs, settings
+from coordinator import effects, names
+from coordinator.host import procfs
 from coordinator.propagation.protocol import activity, orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Mode, ModeGrant, State
+from tiercast import errors
+from tiercast.common import settings
 
 REDIS, NODE, ID = names.RoleName("redis1"), names.NodeName("redis1@10.2.0.11"), names.ServerId("id")
 WORKER = active_roles.WorkerSummary(NODE, (REDIS,), stopped=False)

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from coordinator.apitypes import base
 from coordinator.mic.config import earlier_roles
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
 from tests.support import builders, secret_world
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 DATABASE = {"type": "process", "params": {"command": ["/bin/db"], "stateful": True}}

@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator.apitypes import base, views
 from coordinator.mic.views import last_seen
 from tests.support import two_teams
 from tests.support.two_teams import BROKEN, CANARY, settings, source
+from tiercast.api import base, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -7,11 +7,11 @@ import pytest
 import yaml
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import two_teams
 from tests.support.two_teams import CANARY, settings, source
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

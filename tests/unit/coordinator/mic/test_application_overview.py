@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import applications, base, stages, views
 from coordinator.mic.rollout.planning import withdrawn_changes
 from tests.support import mic_world, simulated_chain
+from tiercast.api import applications, base, stages, views
 
 pytestmark = pytest.mark.anyio
 document = functools.partial(simulated_chain.with_applications, 3)

@@ -4,7 +4,6 @@ import pytest
 import yaml
 
 from coordinator import names
-from coordinator.apitypes import base, compatibility, secrets, stages
 from coordinator.mic.config import secret_pins
 from coordinator.mic.request import tracks
 from coordinator.mic.restarts import pending
@@ -12,6 +11,7 @@ from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Policy, Record
 from tests.support import secret_world, two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, PROGRAMS, settings, source
+from tiercast.api import base, compatibility, secrets, stages
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

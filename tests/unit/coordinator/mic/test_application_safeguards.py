@@ -4,11 +4,11 @@ import re
 
 import pytest
 
-from coordinator.apitypes import base, holds
 from coordinator.mic.request import tracks
 from coordinator.mic.restarts import pending
 from tests.support import two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
+from tiercast.api import base, holds
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

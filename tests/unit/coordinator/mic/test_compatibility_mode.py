@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.state import keys, records
@@ -15,6 +14,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from coordinator.store.backends import memory
 from tests.support import branches, builders, mic_world, released_leader
+from tiercast.api import base, compatibility
 
 pytestmark = pytest.mark.anyio
 

@@ -6,13 +6,13 @@ import threading
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base
 from coordinator.config import model, reading
 from coordinator.config.changes import transition
 from coordinator.host import role_types
 from coordinator.mic.config import compiling
 from tests.support import builders, mic_world, source_documents
+from tiercast.api import base
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.apitypes import base, secrets
 from tests.support import manual, secret_world, two_teams
 from tests.support.two_teams import NIGHT, settings
+from tiercast.api import base, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

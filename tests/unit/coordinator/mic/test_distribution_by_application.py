@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.apitypes import base
 from tests.support import two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 POLICY = settings(**{name: {"rollout": {**CANARY, "auto_revert": False}, **NIGHT} for name in two_teams.PROGRAMS})

@@ -8,12 +8,11 @@ import msgspec
 import pytest
 
 from coordinator import features
-from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from coordinator.config.compiler import upgrade
 from coordinator.mic.state import failover
-from coordinator.support import group_states
 from tests.support import branches, secret_world, two_teams
+from tiercast.api import base, compatibility, group_states
 
 pytestmark = pytest.mark.anyio
 

@@ -5,10 +5,10 @@ import datetime as dt
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, forecast, forecast_text, holds
 from tests.support import branches, mic_world, secret_world
 from tests.support.branches import document, with_shops
+from tiercast.api import base, forecast, forecast_text, holds
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

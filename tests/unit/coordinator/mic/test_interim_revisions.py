@@ -4,7 +4,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, upgrades
 from coordinator.config import model, release_labels
 from coordinator.mic.upgrades import interim_revisions
 from coordinator.propagation import interim, mirror, operations, site_reader
@@ -14,6 +13,7 @@ from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import running
 from tests.support import branches, mic_world
 from tests.unit.coordinator.mic import test_upgrades
+from tiercast.api import base, upgrades
 
 pytestmark = pytest.mark.anyio
 system = test_upgrades.system

@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.apitypes import applications, base
 from tests.support import granted_teams, two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
+from tiercast.api import applications, base
 
 pytestmark = pytest.mark.anyio
 NIGHTLY = {"rollout": CANARY | NIGHT}

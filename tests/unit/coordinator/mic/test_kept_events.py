@@ -8,13 +8,14 @@ from typing import Any
 import anyio
 import msgspec
 
-from coordinator import limits, names
-from coordinator.apitypes import base, views
+from coordinator import names
 from coordinator.config import model
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.state import event_log, kept_events, keys
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
+from tiercast.api import base, views
+from tiercast.common import limits
 
 Verb = base.Verb
 V2, V3 = names.Version(1, 2), names.Version(1, 3)

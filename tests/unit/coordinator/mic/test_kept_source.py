@@ -4,12 +4,12 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, migration, stages, views
 from coordinator.config import model
 from coordinator.mic.migration import merging
 from coordinator.mic.state import migrations, records
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
+from tiercast.api import base, migration, stages, views
 
 pytestmark = pytest.mark.anyio
 

@@ -7,8 +7,7 @@ from typing import Any
 import anyio
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, digests, kv
+from coordinator.apitypes import digests
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.keyspace import ceilings, request_records
@@ -17,6 +16,8 @@ from coordinator.mic.problems import of_system
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import builders, conditions, people_world, resource_metrics
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

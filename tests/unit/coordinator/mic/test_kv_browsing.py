@@ -4,11 +4,11 @@ import base64
 
 import pytest
 
-from coordinator.apitypes import base, browsing, kv, people
 from coordinator.mic.kv import browsing as kv_browsing
 from coordinator.mic.views import store_summary
 from coordinator.store import port
 from tests.support import mic_world
+from tiercast.api import base, browsing, kv, people
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

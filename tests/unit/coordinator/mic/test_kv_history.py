@@ -7,8 +7,6 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from coordinator.config import model
 from coordinator.mic.keyspace import history_recorder
 from coordinator.mic.kv import history
@@ -16,6 +14,9 @@ from coordinator.mic.state import key_history, keys
 from coordinator.runtime.store import etcd
 from coordinator.store import commands
 from tests.support import builders, conditions, etcd_cluster, mic_world, people_world
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

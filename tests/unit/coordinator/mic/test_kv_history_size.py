@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, kv
 from coordinator.store import history
 from tests.support import mic_world
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 MANUAL = pathlib.Path(__file__).parents[4] / "docs/reference/kv.md"

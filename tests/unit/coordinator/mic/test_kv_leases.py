@@ -6,12 +6,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from coordinator.mic.kv import key_leases, lease_upkeep
 from coordinator.mic.state import keys, records
 from coordinator.store import commands, leases
 from tests.support import conditions, mic_world
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

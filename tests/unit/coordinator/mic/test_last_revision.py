@@ -5,14 +5,15 @@ its servers.
 import msgspec
 import pytest
 
-from coordinator import limits, names
-from coordinator.apitypes import base, secrets
+from coordinator import names
 from coordinator.mic.request import context
 from coordinator.mic.servers import revoke
 from coordinator.propagation import operations, revision_package
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.trust import authority, certificates, secret_transfer, signing
 from tests.support import mic_world, secret_world
+from tiercast.api import base, secrets
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator.apitypes import base, holds
 from coordinator.mic.restarts import urgent_fixes
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
+from tiercast.api import base, holds
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

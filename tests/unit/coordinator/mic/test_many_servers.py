@@ -8,8 +8,6 @@ import types
 import msgspec
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base
 from coordinator.config import expansion
 from coordinator.mic.request import rollout_history, tracks
 from coordinator.mic.restarts import server_lists, urgent_fixes
@@ -21,6 +19,8 @@ from coordinator.propagation.protocol import by_application
 from tests.support import branches, two_teams
 from tests.support.branches import document
 from tests.support.two_teams import NIGHT, settings, source
+from tiercast.api import base
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

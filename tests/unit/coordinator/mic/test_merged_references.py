@@ -6,7 +6,6 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator.apitypes import base, migration, stages
 from coordinator.config import expansion
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
@@ -14,6 +13,7 @@ from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
 from tests.support import granted_teams, two_teams
 from tests.support.two_teams import NIGHT, settings
+from tiercast.api import base, migration, stages
 
 pytestmark = pytest.mark.anyio
 NORTH = "10.7.1.1"

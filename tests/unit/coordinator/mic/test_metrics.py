@@ -6,15 +6,15 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, views
-from coordinator.host import metrics, settings
+from coordinator.host import metrics
 from coordinator.mic.monitoring import metrics as monitoring_metrics
 from coordinator.mic.state import server_counts
 from coordinator.propagation import convergence, operations, sync_states
 from coordinator.propagation.protocol import messages, server_status
-from coordinator.support import measurements, program_messages
 from nodeagent.servershell.monitoring import own_metrics
 from tests.support import builders, mic_world
+from tiercast.api import base, measurements, program_messages, views
+from tiercast.common import settings
 
 Verb = base.Verb
 WEB1 = names.RoleName("web1")

@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, migration
 from coordinator.config import document_pair, model
 from coordinator.config.migration import admin_endpoints as config_admin_endpoints
 from coordinator.mic import service
 from coordinator.mic.migration import admin_endpoints
 from coordinator.propagation.protocol import events, messages, objects
 from tests.support import builders, mic_world
+from tiercast.api import base, migration
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

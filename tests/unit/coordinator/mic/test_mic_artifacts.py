@@ -7,8 +7,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import limits, names
-from coordinator.apitypes import artifacts, backups, base, views
+from coordinator import names
 from coordinator.artifacts import admission, pack, sources, store
 from coordinator.cli.output import artifact_text
 from coordinator.hop.artifacts import artifact_cache, download, replication
@@ -18,6 +17,8 @@ from coordinator.mic.backup import export
 from coordinator.mic.rollout.rules import decide
 from coordinator.propagation.protocol import effective, messages
 from tests.support import artifact_trees, branches
+from tiercast.api import artifacts, backups, base, views
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb, Level, Outcome = base.Verb, messages.Level, messages.Outcome

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from coordinator.apitypes import base, holds, stages
 from coordinator.mic import service
 from coordinator.mic.state import state as mic_state
 from tests.support import mic_world, shops
+from tiercast.api import base, holds, stages
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -6,15 +6,14 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, people, remote
 from coordinator.config import exec_policy, expansion, model
 from coordinator.config.changes import exec_warnings
 from coordinator.mic.remote import audit_entries, pace
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.propagation import operations
-from coordinator.support import exec_messages
 from tests.support import builders, people_world
+from tiercast.api import base, exec_messages, people, remote
 
 pytestmark = pytest.mark.anyio
 Verb, ID = base.Verb, "0123456789"

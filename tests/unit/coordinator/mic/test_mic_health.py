@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, views
 from coordinator.cli import exits
 from coordinator.cli.commands import status as status_command
 from coordinator.cli.output import condition_text, rollouts, status_summary
@@ -12,6 +11,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.protocol.messages import Level, Outcome
 from tests.support import branches
+from tiercast.api import base, views
 
 pytestmark = pytest.mark.anyio
 NIGHT = "22:00-05:00"

@@ -9,14 +9,15 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import model
 from coordinator.mic import service, startup
 from coordinator.mic.state import bootstrap, high_water_mark, keys, leadership, records, state
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands
 from tests.support import builders, mic_world
+from tiercast import errors
+from tiercast.api import base
 
 Verb = base.Verb
 

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, holds, views
 from coordinator.mic import service
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
+from tiercast.api import base, holds, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -3,15 +3,14 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, jobs, people, programs, routes, views
 from coordinator.config import model
 from coordinator.mic.jobs import collector, receipts
 from coordinator.mic.request import permissions
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
-from coordinator.support import job_messages
 from coordinator.trust import signing
 from tests.support import builders, mic_world, people_world
+from tiercast.api import base, job_messages, jobs, people, programs, routes, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

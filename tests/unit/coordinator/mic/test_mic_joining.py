@@ -9,8 +9,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import errors, names
-from coordinator.apitypes import base, servers
+from coordinator import names
 from coordinator.mic import service
 from coordinator.mic.request import permissions
 from coordinator.mic.state import consistency_check, join_tokens, membership
@@ -19,6 +18,8 @@ from coordinator.propagation.protocol import join_messages, messages, objects
 from coordinator.store import commands
 from coordinator.trust import certificates, join_lines, signing
 from tests.support import builders, mic_world
+from tiercast import errors
+from tiercast.api import base, servers
 
 Verb = base.Verb
 State = objects.AdmissionState

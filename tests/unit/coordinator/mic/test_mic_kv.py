@@ -9,14 +9,15 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv
 from coordinator.domains import accounts, scopes
 from coordinator.mic import service
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.api import base, kv
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,7 @@ from typing import Any
 import anyio
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.mic import standby
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
@@ -15,6 +15,8 @@ from coordinator.mic.state import keys, leadership
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands, port
 from tests.support import builders, mic_world
+from tiercast import errors
+from tiercast.common import limits
 
 HERE, THERE = names.ServerId("id-c1"), names.ServerId("id-c2")
 KEY = b"/kv/a"

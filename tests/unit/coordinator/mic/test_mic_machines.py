@@ -5,16 +5,16 @@ import os
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, views
 from coordinator.cli.output import machine_text
-from coordinator.host import clock, procfs
+from coordinator.host import procfs
 from coordinator.mic.state import machine_table
 from coordinator.mic.views import machines
 from coordinator.propagation import operations
-from coordinator.support import machine_facts
 from nodeagent.servershell.monitoring import machine_probe
 from nodeagent.supervision import active_state, orphans
 from tests.unit.coordinator.mic import test_mic_jobs
+from tiercast.api import base, machine_facts, views
+from tiercast.common import clock
 
 GIB = 1024**3
 

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, migration, servers
 from coordinator.config import model
 from coordinator.config.migration import kinds, steps
 from coordinator.mic import service
@@ -21,6 +20,7 @@ from coordinator.mic.rollout.planning import observation
 from coordinator.mic.state import rollout_record
 from coordinator.store import commands
 from tests.support import builders, mic_world, released_leader
+from tiercast.api import base, migration, servers
 
 
 class Cluster:

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from aiohttp import test_utils, web
 
-from coordinator.apitypes import base, holds, people, problems, secrets
 from coordinator.config import model, receivers
 from coordinator.mic.problems import formats, notifying, outbox, posting, register
 from coordinator.mic.state import alert_destinations
@@ -20,6 +19,7 @@ from coordinator.propagation.protocol import messages
 from tests.support import branches, mic_world
 from tests.unit.coordinator.mic.test_mic_health import metric, status_of
 from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, quiet_chain, report
+from tiercast.api import base, holds, people, problems, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, servers
 from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.request import context
@@ -20,6 +19,7 @@ from coordinator.runtime.server_commands import trust
 from coordinator.trust import certificates, signing
 from tests.security import cluster
 from tests.support import agent_status, builders, mic_world
+from tiercast.api import base, servers
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")

@@ -8,12 +8,12 @@ import anyio
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.config import model, outline
 from coordinator.mic import service
 from coordinator.mic.config import plan
 from coordinator.propagation.protocol import events, messages
 from tests.support import builders, mic_world
+from tiercast.api import base
 
 N1 = names.ServerName("n1")
 CENTRAL, NORTH = ("central", "c1"), ("north", "n1")

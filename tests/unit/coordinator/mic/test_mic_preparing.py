@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, people, prepare
 from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.request import server_requests
@@ -16,6 +15,7 @@ from coordinator.mic.state import consistency_check, keys
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects
 from tests.support import builders, mic_world
+from tiercast.api import base, people, prepare
 
 pytestmark = pytest.mark.anyio
 V = base.Verb

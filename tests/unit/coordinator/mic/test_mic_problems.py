@@ -5,7 +5,6 @@ import types
 import msgspec
 import pytest
 
-from coordinator.apitypes import backups, base, holds
 from coordinator.cli.output import problem_text, status_summary
 from coordinator.config import redundancy
 from coordinator.mic.backup import export
@@ -15,12 +14,12 @@ from coordinator.mic.request import program_output
 from coordinator.mic.state import failover, job_table, machine_table
 from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import messages
-from coordinator.support import group_states, job_messages, machine_facts
 from nodeagent.servershell import acks
 from nodeagent.servershell.monitoring import status as agent_status
 from tests.security import cluster
 from tests.support import branches, mic_world
 from tests.unit.coordinator.mic.test_mic_health import metric, status_of, waiting_chain
+from tiercast.api import backups, base, group_states, holds, job_messages, machine_facts
 
 pytestmark = pytest.mark.anyio
 DAY_S, GIB = 86400.0, 1024**3

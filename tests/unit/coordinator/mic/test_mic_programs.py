@@ -7,8 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base, programs, views
+from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, service
 from coordinator.mic.programs import logs
@@ -16,10 +15,11 @@ from coordinator.mic.request import context, program_output
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, orders
-from coordinator.support import program_messages
 from coordinator.trust import signing
 from nodeagent.roles.programs import captured
 from tests.support import agent_status, builders, mic_world
+from tiercast import errors
+from tiercast.api import base, program_messages, programs, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -7,12 +7,12 @@ import anyio
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base
 from coordinator.mic import service
 from coordinator.mic.config import returning
 from coordinator.propagation import server_facts
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
+from tiercast.api import base
 
 N1 = names.ServerId("id-n1")
 ACK = messages.AckState(

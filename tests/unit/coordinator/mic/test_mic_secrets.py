@@ -6,8 +6,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import base, holds, people, secrets, servers, views
+from coordinator import names
 from coordinator.config import secret_references
 from coordinator.mic.request import context
 from coordinator.mic.rollout.actions import controller
@@ -19,6 +18,9 @@ from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from coordinator.trust import authority, certificates, secret_transfer, secret_values
 from tests.support import mic_world, secret_world, shops
+from tiercast import errors
+from tiercast.api import base, holds, people, secrets, servers, views
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb, NAME = base.Verb, secret_world.NAME

@@ -4,9 +4,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import base, routes
-from coordinator.apitypes import people as apitypes_people
+from coordinator import names
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, startup
@@ -17,6 +15,10 @@ from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands
 from coordinator.trust import tokens
 from tests.support import agent_status, builders, mic_world
+from tiercast import errors
+from tiercast.api import base, routes
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits
 
 Verb = base.Verb
 State = objects.AdmissionState

@@ -4,12 +4,12 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, people, services
 from coordinator.config import model
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from coordinator.support import service_tracker
 from tests.support import builders, people_world
+from tiercast.api import base, people, services
 
 pytestmark = pytest.mark.anyio
 

@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, holds, stages, traces, views
 from coordinator.config import model
 from coordinator.mic.rollout.actions import controller
 from coordinator.mic.state import failover
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective
 from tests.support import builders, mic_world, shops, simulated_chain
+from tiercast.api import base, holds, stages, traces, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -10,13 +10,14 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.host import settings
+from coordinator import names
 from coordinator.mic.state import keys, moves
 from coordinator.runtime.roles import mic, store_move
 from coordinator.runtime.store import next_group
 from coordinator.store import membership, port
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 

@@ -4,11 +4,11 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, kv
 from coordinator.mic.request import store_loss
 from coordinator.mic.state import verification
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.api import base, kv
 
 
 class ExternalStore(mic_world.Store):

@@ -5,7 +5,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, programs, views
 from coordinator.config import expansion, standby
 from coordinator.mic import service
 from coordinator.mic.monitoring import metrics
@@ -13,8 +12,8 @@ from coordinator.mic.programs import group_events, switchover
 from coordinator.mic.state import failover
 from coordinator.mic.views import lists, past_events
 from coordinator.propagation.failover import records, succession
-from coordinator.support import group_states
 from tests.support import builders, mic_world
+from tiercast.api import base, group_states, programs, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

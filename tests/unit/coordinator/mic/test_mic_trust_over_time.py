@@ -5,8 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.mic import service
 from coordinator.mic.request import context
 from coordinator.mic.servers import revoke, rotate_keys
@@ -16,6 +15,8 @@ from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
 from coordinator.trust import authority, certificate_renewal, certificates, sealing, signing
 from tests.support import agent_status, mic_world
+from tiercast import errors
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")

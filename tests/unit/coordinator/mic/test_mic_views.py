@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, views
 from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.request import context, long_poll
@@ -16,6 +15,7 @@ from coordinator.mic.views import events
 from coordinator.mic.views import status as views_status
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
+from tiercast.api import base, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

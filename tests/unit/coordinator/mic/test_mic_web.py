@@ -4,13 +4,14 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.servers import ws_certificate
 from coordinator.propagation import operations
 from coordinator.propagation.parent import children, publisher
 from coordinator.propagation.protocol import messages, objects
 from coordinator.trust import certificates
 from tests.support import mic_world
+from tiercast import errors
 
 
 def child(kind: messages.ChildKind, name: str, server: str) -> children.Child:

@@ -2,11 +2,11 @@
 
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import base, stages
 from coordinator.mic.recovery import newer_sites
 from coordinator.mic.rollout import submit
 from coordinator.mic.rollout.tracks import request
+from tiercast import errors
+from tiercast.api import base, stages
 
 
 @pytest.mark.anyio

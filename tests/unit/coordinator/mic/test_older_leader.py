@@ -2,11 +2,11 @@
 
 import pytest
 
-from coordinator.apitypes import base
-from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.mic.state import rollout_store
 from coordinator.mic.state import state as mic_state
 from tests.support import mic_world, released_leader, shops
+from tiercast.api import base
+from tiercast.api import prepare as apitypes_prepare
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -6,8 +6,7 @@ import re
 import msgspec
 import pytest
 
-from coordinator import limits, names
-from coordinator.apitypes import base, bundles, holds, servers
+from coordinator import names
 from coordinator.config import maintenance_windows
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.rollout.actions import transaction
@@ -15,6 +14,8 @@ from coordinator.mic.rollout.planning import restart_queue
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
+from tiercast.api import base, bundles, holds, servers
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -6,14 +6,15 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from coordinator import limits, names
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
+from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.request import context
 from coordinator.mic.state import audit_log, keys, records
 from tests.support import builders, people_world
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, views
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.people import domain_export
 from coordinator.mic.request import visibility
 from coordinator.store import commands
 from tests.support import builders, mic_world, people_world
+from tiercast.api import base, views
+from tiercast.api import people as apitypes_people
 
 pytestmark = pytest.mark.anyio
 

@@ -5,10 +5,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors, limits
 from coordinator.domains import password_workers
 from coordinator.trust import passwords
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import limits
 
 CHEAP = passwords.Cost(memory_kib=8, passes=1)
 WORDS = "correct horse battery"

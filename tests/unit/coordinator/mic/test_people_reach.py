@@ -5,11 +5,11 @@ names.
 import msgspec
 import pytest
 
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from tests.support import people_world
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
 
 pytestmark = pytest.mark.anyio
 V, R = base.Verb, accounts.Rank

@@ -3,13 +3,14 @@
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic.people import domain_roster
 from coordinator.propagation import operations
 from coordinator.propagation.parent import children, publisher
 from coordinator.propagation.protocol import messages, objects
 from tests.support import mic_world, people_world
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 

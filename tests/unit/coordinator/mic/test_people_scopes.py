@@ -2,8 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors
 from coordinator.domains import accounts, scopes
+from tiercast import errors
 
 AREAS = st.sampled_from(["cfg", "kv", "join", "people", "audit"])
 PREFIXES = st.text(st.characters(codec="utf-8", categories=("L", "N", "P")), max_size=20).map(lambda text: f"/{text}")

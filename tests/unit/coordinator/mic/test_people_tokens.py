@@ -4,13 +4,14 @@ from typing import Any
 
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.people import tokens as people_tokens
 from tests.support import people_world
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

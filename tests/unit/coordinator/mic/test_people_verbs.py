@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
 from coordinator.mic.people import login
 from tests.support import mic_world, people_world
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 

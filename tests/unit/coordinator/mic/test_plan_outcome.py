@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.apitypes import base
 from tests.support import branches, two_teams
 from tests.support.two_teams import NIGHT, settings, source
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 NOON_S, DAY_S = 43200, 86400

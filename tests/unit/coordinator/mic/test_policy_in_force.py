@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from coordinator.apitypes import base, compatibility
 from coordinator.config import model
 from tests.support import branches
 from tests.support.branches import document, with_shops
+from tiercast.api import base, compatibility
 
 pytestmark = pytest.mark.anyio
 PILOT = {"stages": ["label:ring=pilot", "rest"], "by": "site", "stage_time": "10m"}

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from coordinator import errors
-from coordinator.apitypes import base
-from coordinator.apitypes import people as apitypes_people
 from coordinator.mic import service
 from coordinator.trust import certificates, tls
 from tests.support import people_world
+from tiercast import errors
+from tiercast.api import base
+from tiercast.api import people as apitypes_people
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, holds
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
 from tests.support.branches import document
+from tiercast.api import base, holds
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

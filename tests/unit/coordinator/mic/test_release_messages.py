@@ -4,13 +4,13 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.apitypes import base, forecast, forecast_text, views
 from coordinator.cli.output import releases, rollouts
 from coordinator.mic.request import health
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.views import last_seen
 from tests.support import two_teams
 from tests.support.two_teams import CANARY, NIGHT, settings, source
+from tiercast.api import base, forecast, forecast_text, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, holds
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
+from tiercast.api import base, holds
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import rollout_settings
 from coordinator.mic.rollout.rules import cohorts, decide
 from coordinator.mic.rollout.rules.decide import Health
@@ -15,6 +15,7 @@ from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Policy, Precondition, State
 from coordinator.propagation import restart_gate
 from coordinator.propagation.protocol import effective, objects
+from tiercast import errors
 
 NEW = names.Version(1, 43)
 

@@ -5,13 +5,13 @@ import itertools
 import msgspec
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import stages
 from coordinator.config import maintenance_windows, model
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.rules.policy import Kind, Situation
 from coordinator.propagation.protocol.objects import MinReadyReplicas
 from tests.support import branches
+from tiercast import errors
+from tiercast.api import stages
 
 NIGHT, SUNDAY = "22:00-05:00", "Sun 02:00-06:00"
 WRITTEN = {

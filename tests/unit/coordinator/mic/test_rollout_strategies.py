@@ -5,7 +5,6 @@ history says.
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys, expansion
 from coordinator.config.changes import data_sets
 from coordinator.mic.restarts import pending
@@ -15,6 +14,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tests.support import branches, mic_world
 from tests.support.branches import BROKEN, UNROUTABLE, document
+from tiercast.api import base, holds, stages
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

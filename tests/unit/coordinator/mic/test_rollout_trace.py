@@ -5,14 +5,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base, traces, views
+from coordinator import names
 from coordinator.cli.output import rollouts, trace_text
 from coordinator.mic import service
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.propagation import operations, stopwatch
 from coordinator.support import trace_context
 from tests.support import builders, mic_world
+from tiercast import errors
+from tiercast.api import base, traces, views
 
 Verb = base.Verb
 CAUSE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"

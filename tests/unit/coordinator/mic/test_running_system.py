@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator.apitypes import base
 from tests.support import simulated_chain
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 

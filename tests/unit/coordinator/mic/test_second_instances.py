@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, holds
 from coordinator.config import expansion
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.restarts import pending
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages
 from tests.support import builders, secret_world, two_teams
+from tiercast.api import base, holds
 
 pytestmark = pytest.mark.anyio
 

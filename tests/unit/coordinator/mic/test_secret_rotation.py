@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, secrets
 from tests.support import mic_world, secret_world
+from tiercast.api import base, secrets
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb, NAME = base.Verb, secret_world.NAME

@@ -7,11 +7,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.mic.request import server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
+from tiercast import errors
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 SERVERS = [names.ServerId(f"s{number}") for number in range(200)]

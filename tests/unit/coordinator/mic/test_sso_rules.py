@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator import errors
 from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.sso import urls
+from tiercast import errors
 
 Rank, Sites = accounts.Rank, accounts.Sites
 APP, WEB, READ = (scopes.parse(text) for text in ("kv:/app/:rw", "kv:/web/:rw", "cfg:r"))

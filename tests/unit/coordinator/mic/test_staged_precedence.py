@@ -3,12 +3,12 @@
 import pytest
 import yaml
 
-from coordinator.apitypes import base, forecast_text, secrets
 from coordinator.config import secret_references
 from coordinator.mic.request import tracks
 from coordinator.mic.rollout.actions import controller
 from tests.support import branches, granted_teams, secret_world, two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings, source
+from tiercast.api import base, forecast_text, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -2,12 +2,12 @@
 
 import pytest
 
-from coordinator import errors
 from coordinator.mic.request import context, tracks
 from coordinator.mic.rollout.actions import transaction
 from coordinator.propagation.protocol import objects
 from tests.support import two_teams
 from tests.support.two_teams import NIGHT, source
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 AT_NIGHT = {"rollout": NIGHT}

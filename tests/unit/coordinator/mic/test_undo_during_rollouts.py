@@ -5,13 +5,13 @@ import datetime as dt
 import pytest
 import yaml
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.mic.state import keys
 from coordinator.store import commands
 from tests.support import branches, two_teams
 from tests.support.branches import document
 from tests.support.two_teams import CANARY, NIGHT, settings, source
+from tiercast import errors
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from coordinator.apitypes import base
 from tests.support import mic_world
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 

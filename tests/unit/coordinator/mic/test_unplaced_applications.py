@@ -4,12 +4,12 @@ edit is lost.
 
 import pytest
 
-from coordinator.apitypes import base, secrets
 from coordinator.config import artifact_references, secret_references
 from tests.support import granted_teams
 from tests.support.granted_teams import section, source
 from tests.support.source_documents import check
 from tests.support.two_teams import CANARY, files, settings
+from tiercast.api import base, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

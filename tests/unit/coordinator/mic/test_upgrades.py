@@ -13,8 +13,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
-from coordinator.apitypes import artifacts, base, servers, upgrades
+from coordinator import names
 from coordinator.artifacts import pack, release, store
 from coordinator.cli import install_line
 from coordinator.config import model, release_labels
@@ -28,6 +27,9 @@ from coordinator.store import commands
 from distribution import wheels
 from nodeagent.installer import from_server
 from tests.support import artifact_trees, branches, release_builds, small_releases
+from tiercast import errors
+from tiercast.api import artifacts, base, servers, upgrades
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -2,11 +2,11 @@
 
 import pytest
 
-from coordinator import limits
-from coordinator.apitypes import base, holds
 from coordinator.mic.rollout.planning import policy_inputs
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
+from tiercast.api import base, holds
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -9,11 +9,11 @@ import types
 
 import pytest
 
-from coordinator.client import taking
-from coordinator.client.portable import agent, exceptions, runtimes
-from coordinator.host import settings
 from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import compatibility_mode
+from tiercast.common import settings
+from tiercast.connection import taking
+from tiercast.connection.portable import agent, exceptions, runtimes
 
 STORED = {"key": "/kv/sales/a1/1", "id": "1", "committed": False}
 UNKNOWN_FIELD = {"error": "unknown key", "code": "usage"}

@@ -6,10 +6,11 @@ import random
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.config import model, upward_keys
 from coordinator.propagation.outbox import arrivals, messages, receiving, records, sending, window
-from coordinator.support import backlog
+from tiercast import errors
+from tiercast.api import backlog
+from tiercast.common import limits
 
 RUN = "0" * 16
 

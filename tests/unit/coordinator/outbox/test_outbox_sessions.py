@@ -8,8 +8,6 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, limits
-from coordinator.apitypes import base, kv, servers
 from coordinator.config import model
 from coordinator.hop.outbox import pipe
 from coordinator.mic.keyspace import transactions
@@ -18,9 +16,11 @@ from coordinator.mic.problems import of_sites
 from coordinator.mic.request import server_requests
 from coordinator.propagation.outbox import messages
 from coordinator.store import commands
-from coordinator.support import backlog, measurements
 from coordinator.trust import signing, statements
 from tests.support import mic_world, secret_world, shops
+from tiercast import errors
+from tiercast.api import backlog, base, kv, measurements, servers
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 SALES, STATUS, RUN = "/kv/sales/{server}/", "/kv/status/{server}/", "0" * 16

@@ -2,12 +2,13 @@
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion
 from coordinator.mic.views import last_seen
 from coordinator.propagation.parent import ack_table
 from coordinator.propagation.protocol import ack_bounds, by_application, messages, wire
 from tests.support import application_documents
+from tiercast.common import limits
 
 READY, OK = messages.Level.READY, messages.Outcome.OK
 

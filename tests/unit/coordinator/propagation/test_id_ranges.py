@@ -5,8 +5,8 @@ import random
 import msgspec
 import pytest
 
-from coordinator import limits
 from coordinator.propagation.protocol import objects
+from tiercast.common import limits
 
 SIZES = (0, 1, 200, 257, 999, 1000)
 

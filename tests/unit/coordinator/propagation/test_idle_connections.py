@@ -5,7 +5,7 @@ import itertools
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.mic.programs import active_roles
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
@@ -13,6 +13,8 @@ from coordinator.propagation.parent import failover_polls, publisher
 from coordinator.propagation.protocol import activity, events, messages, objects, orders
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast import errors
+from tiercast.common import limits
 
 CLUSTER, LINK, HOUR_S = names.ClusterId("c"), names.LinkId(1), 3600.0
 TICK = events.Tick()

@@ -2,12 +2,13 @@
 
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation import bundles, mirror
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import authority, signing
+from tiercast import errors
 
 CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("s1")
 

@@ -2,12 +2,13 @@
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import freshness, object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
+from tiercast.common import limits
 
 CLUSTER = names.ClusterId("c")
 IC, OTHER, LAST = (events.Parent(names.ServerName(name), name, 7402) for name in ("n1", "n2", "c2"))

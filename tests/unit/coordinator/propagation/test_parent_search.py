@@ -1,8 +1,9 @@
 """Which parents a child tries if its own parents have no new data from the coordinator."""
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.protocol import events
+from tiercast.common import limits
 
 IC, MIC, OWN, OTHER, LAST = (events.Parent(name, f"10.0.0.{n}", 7400) for n, name in enumerate("imnab", 1))
 HOURS_S = 3 * limits.STALE_S

@@ -5,11 +5,12 @@ import random
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.child import object_verifier, prepared_body
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
 from tests.security import cluster
+from tiercast.common import limits
 
 PARENT = names.LinkId(1)
 MADE = cluster.Cluster()

@@ -5,9 +5,10 @@ import random
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.propagation.protocol import events, messages, wire
 from coordinator.propagation.transfer import chunks, encoding
+from tiercast.common import limits
 
 
 def body(seed: int, size: int) -> bytes:

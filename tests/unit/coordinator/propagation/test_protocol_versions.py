@@ -7,10 +7,12 @@ import typing
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import handshake
 from coordinator.propagation.protocol import messages, objects, versions, wire
+from tiercast import errors
+from tiercast.common import limits
 
 OK, READY = messages.Outcome.OK, messages.Level.READY
 EPOCH = names.Epoch(3, 7)

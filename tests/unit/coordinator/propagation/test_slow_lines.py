@@ -4,10 +4,12 @@ import random
 
 import pytest
 
-from coordinator import errors, limits, names
+from coordinator import names
 from coordinator.propagation.child import freshness
 from coordinator.propagation.protocol import events, messages, objects, packing, wire
 from tests.unit.coordinator.propagation import test_parent_polling, test_propagation_children
+from tiercast import errors
+from tiercast.common import limits
 
 LINK = names.LinkId(1)
 IC = messages.ChildKind.IC

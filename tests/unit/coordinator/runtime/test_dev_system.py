@@ -2,8 +2,8 @@
 
 import contextlib
 
-from coordinator.host import settings
 from coordinator.runtime.dev import system
+from tiercast.common import settings
 
 
 def prepare(root):

@@ -8,11 +8,13 @@ import socket
 import click.testing
 import pytest
 
-from coordinator import errors, limits
-from coordinator.host import contexts, machine_addresses
+from coordinator.host import machine_addresses
 from coordinator.runtime.server_commands import init, init_defaults
 from coordinator.runtime.store import engine
 from nodeagent.main import commands, install_service
+from tiercast import errors
+from tiercast.common import limits
+from tiercast.connection import contexts
 
 WORDS = ("--name", "c1", "--address", "127.0.83.1", "--site", "central", "--master-domain", "acme")
 

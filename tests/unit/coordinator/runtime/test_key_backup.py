@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import click.testing
 import pytest
 
-from coordinator import errors
-from coordinator.host import clock, settings
 from coordinator.runtime.server_commands import bootstrap, key_backup, keys
 from coordinator.trust import passphrases
+from tiercast import errors
+from tiercast.common import clock, settings
 
 PASSPHRASE = "correct horse battery staple"
 TELLING_BYTES = 16

@@ -8,9 +8,9 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.hop import credentials, ledger
-from coordinator.host import disk, settings
+from coordinator.host import disk
 from coordinator.mic.request import context
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import keys
@@ -23,6 +23,8 @@ from coordinator.store import commands, membership, port
 from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority, certificates, sealing, signing
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")

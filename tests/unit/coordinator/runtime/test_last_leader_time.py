@@ -2,9 +2,9 @@
 
 import pathlib
 
-from coordinator import limits
 from coordinator.runtime import leader_seen
 from tests.support import terminal
+from tiercast.common import limits
 
 
 def test_it_is_known_after_a_restart(tmp_path: pathlib.Path) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import model
 from coordinator.hop import mic_client
 from coordinator.mic.state import bootstrap
@@ -12,6 +12,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime import server_state
 from tests.support import mic_world
+from tiercast.common import limits
 
 LINK = names.LinkId(1)
 PARENT = events.Parent(mic_world.C1, "10.1.0.11", 7401)

@@ -7,8 +7,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator import names
 from coordinator.config import document_pair
 from coordinator.hop import link
 from coordinator.mic import service
@@ -16,6 +15,8 @@ from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from tests.support import conditions, mic_world
 from tests.unit.coordinator.mic.test_mic_admin_endpoints import Verb, apply_by, document
+from tiercast import errors
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 

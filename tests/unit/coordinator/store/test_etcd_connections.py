@@ -4,8 +4,8 @@ import anyio
 import pytest
 from aiohttp import test_utils, web
 
-from coordinator.host import clock
 from coordinator.store.backends.etcd import access, members
+from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
 BURST = 40

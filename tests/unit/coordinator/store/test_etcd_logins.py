@@ -7,9 +7,10 @@ import selectors
 
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store.backends.etcd import access, gateway, keys, logins, members, messages, store
 from tests.support import store_disk
+from tiercast import errors
 
 SLOW_S = 7.0
 QUORUM_S = 2.0

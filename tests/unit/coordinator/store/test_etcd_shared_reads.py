@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
-from coordinator import errors
 from coordinator.store.backends.etcd import shared_reads
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 

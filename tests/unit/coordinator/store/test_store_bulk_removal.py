@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from coordinator import limits
 from coordinator.store import commands, deletions, image, mvcc, tree, watch
 from coordinator.store.backends import replica
+from tiercast.common import limits
 
 
 @pytest.mark.parametrize("share", [0.005, 0.2, 0.9, 1.0])

@@ -7,10 +7,10 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import errors
 from coordinator.runtime.store import engine
 from coordinator.store.backends.etcd import access, members
 from tests.support import etcd_cluster
+from tiercast import errors
 
 CA = trustme.CA()
 ISSUED = CA.issue_cert("client")

@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
     client_calls,
@@ -18,6 +18,7 @@ from coordinator.store.backends.raft import (
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
 from tests.support import store_disk, store_writer
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 CLUSTER = names.ClusterId("c1")

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import log, machine, member, pending
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import conditions, store_disk, store_writer
+from tiercast import errors
 
 pytestmark = pytest.mark.anyio
 CLUSTER = names.ClusterId("c1")

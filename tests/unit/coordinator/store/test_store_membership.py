@@ -3,10 +3,11 @@
 import anyio
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.mic.config import plan
 from coordinator.store import membership, port
 from tests.support import mic_world
+from tiercast import errors
 
 
 def test_member_id_contains_the_server_and_address() -> None:

@@ -3,8 +3,9 @@
 import msgspec
 import pytest
 
-from coordinator import errors, limits
 from coordinator.store import commands, image, leases, mvcc, port
+from tiercast import errors
+from tiercast.common import limits
 
 
 class Machine:

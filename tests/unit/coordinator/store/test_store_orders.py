@@ -8,11 +8,12 @@ from typing import Any
 import anyio
 import pytest
 
-from coordinator import effects, errors, names
-from coordinator.host import settings
+from coordinator import effects, names
 from coordinator.propagation.protocol import orders
 from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import machine
+from tiercast import errors
+from tiercast.common import settings
 
 COPY = effects.ProcessId(7, 1, "boot")
 

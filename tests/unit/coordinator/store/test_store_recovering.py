@@ -5,7 +5,7 @@ import types
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import model, networks
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation import mirror
@@ -15,6 +15,7 @@ from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.trust import authority, certificates, sealing, signing
 from tests.support import builders, mic_world
+from tiercast import errors
 
 A, B = names.ServerId("id-a"), names.ServerId("id-b")
 

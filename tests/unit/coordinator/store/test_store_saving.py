@@ -5,9 +5,9 @@ import pathlib
 import anyio
 import pytest
 
-from coordinator import errors
 from coordinator.runtime.store import snapshots
 from tests.support import mic_world
+from tiercast import errors
 
 
 class Store:

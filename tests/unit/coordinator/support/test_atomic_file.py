@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from coordinator.support import atomic_file
+from tiercast.common import atomic_file
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o644])

@@ -1,6 +1,6 @@
 import itertools
 
-from coordinator.support import backoff
+from tiercast.common import backoff
 
 
 def test_the_delay_doubles_up_to_its_limit():

@@ -7,8 +7,8 @@ import unicodedata
 
 import pytest
 
-from coordinator import errors
-from coordinator.support import decoding
+from tiercast import errors
+from tiercast.common import decoding
 
 TEXT = "schema: tiercast/1\nname: Gärtnerei 木 🔧\n"
 

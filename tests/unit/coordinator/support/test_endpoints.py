@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors
-from coordinator.client import https
 from coordinator.store.backends.etcd import access
-from coordinator.support import endpoints
 from nodeagent.main import join_client
+from tiercast import errors
+from tiercast.common import endpoints
+from tiercast.connection import https
 
 GOOD = {
     "10.1.0.11:7401": ("10.1.0.11", 7401),

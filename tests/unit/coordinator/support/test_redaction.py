@@ -15,11 +15,11 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.host import logs
-from coordinator.support import redaction
 from tests.support import terminal
+from tiercast import errors
+from tiercast.api import base
+from tiercast.common import redaction
 
 SECRET = "geheim-tca_1"
 
@@ -96,8 +96,10 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET} x", f"\ufeff{SECRET}é", f"{SECRET}\0"])
 def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
-    from coordinator.client import https  # noqa: PLC0415 as the command line has it
-    from coordinator.host import contexts  # noqa: PLC0415
+    from tiercast.connection import (
+        contexts,  # noqa: PLC0415
+        https,  # noqa: PLC0415 as the command line has it
+    )
 
     with pytest.raises(
         errors.UsageError,

@@ -5,8 +5,9 @@ import math
 import msgspec
 import pytest
 
-from coordinator.support import service_messages, service_tracker
+from coordinator.support import service_tracker
 from coordinator.support.service_tracker import KEEP_S, RECENT_S
+from tiercast.api import service_messages
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
 READY_SHOP = msgspec.structs.replace(SHOP, state="ready")

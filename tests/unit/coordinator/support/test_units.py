@@ -4,9 +4,8 @@ import msgspec
 import pytest
 
 from coordinator.config import document_keys, leases, model
-from coordinator.host import durations
-from coordinator.support import units
 from nodeagent.roles import greeter_type, process_params
+from tiercast.common import durations, units
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("1m30s", 90), ("1d", 86400), ("1.5h", 5400), ("1s500ms", 1.5)])

@@ -1,6 +1,6 @@
 import pytest
 
-from coordinator.support import wording
+from tiercast.common import wording
 
 
 @pytest.mark.parametrize(

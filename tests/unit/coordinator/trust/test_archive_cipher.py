@@ -4,8 +4,8 @@ import io
 
 import pytest
 
-from coordinator import errors
 from coordinator.trust import archive_cipher, passphrases
+from tiercast import errors
 
 PASSPHRASE = "correct horse battery"
 CHUNK = 64

@@ -4,8 +4,9 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import authority, certificates, signing
+from tiercast import errors
 
 CLUSTER = names.ClusterId("c1")
 SERVER = names.ServerId("5f3a")

@@ -12,9 +12,10 @@ from cryptography.x509 import verification
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import authority, certificate_renewal, certificates, sealing, signing, tls
 from tests.support import mic_world
+from tiercast import errors
 
 CLUSTER = names.ClusterId("c1")
 NOW = 1_800_000_000.0

@@ -4,8 +4,9 @@ import time
 import pytest
 from cryptography import x509
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.trust import authority, certificates, peers, tls
+from tiercast import errors
 
 CLUSTER = names.ClusterId("c1")
 NOW = 1_800_000_000.0

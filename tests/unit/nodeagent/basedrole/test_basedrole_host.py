@@ -6,9 +6,9 @@ import anyio
 import pytest
 
 from coordinator import names, role
-from coordinator.host import clock
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, host
+from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
 PATIENCE_S = 20.0

@@ -5,9 +5,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import limits, names, role
+from coordinator import names, role
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, lifecycle, role_state
+from tiercast.common import limits
 
 ONE, TWO = names.RoleName("one"), names.RoleName("two")
 HEALTHY = role.Report(role.Health.HEALTHY)

@@ -5,10 +5,11 @@ needs a lease.
 import msgspec
 import pytest
 
-from coordinator import limits, role
+from coordinator import role
 from coordinator.config import references
 from nodeagent.basedrole import events
 from tests.unit.nodeagent.basedrole.test_basedrole_lifecycle import HEALTHY, ONE, Node, view, wanted
+from tiercast.common import limits
 
 FAILED = role.Report(role.Health.FAILED, "crash_loop")
 

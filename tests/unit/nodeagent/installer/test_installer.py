@@ -8,13 +8,13 @@ import subprocess
 
 import pytest
 
-from coordinator import errors
 from coordinator.artifacts import archives, content, manifest, release, store
 from coordinator.support import syscalls
 from distribution import archive, interpreter, pins, wheels
 from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation
 from tests.support import release_builds, small_releases
+from tiercast import errors
 
 ENDS_PROBATION = 'STATE.write_text(json.dumps({"current": VERSION})); print(VERSION)'
 
@@ -63,7 +63,7 @@ def test_the_scripts_of_a_release_have_the_syntax_of_the_oldest_python_that_inst
     oldest = tuple(map(int, archive.INSTALLING_PYTHONS[0].split(".")))
     for name in (*archive.SCRIPTS, "from_archive.py"):
         assert ast.parse((archive._INSTALLER / name).read_text(), feature_version=oldest).body
-    for module in (release_builds.CHECKOUT / "coordinator/client/portable").glob("*.py"):
+    for module in (release_builds.CHECKOUT / "tiercast/connection/portable").glob("*.py"):
         assert ast.parse(module.read_text(), feature_version=oldest).body
 
 

@@ -12,10 +12,11 @@ import shutil
 import pytest
 from click import testing
 
-from coordinator import errors
-from coordinator.host import lock, settings
+from coordinator.host import lock
 from coordinator.trust import authority, join_lines
 from nodeagent.main import install_service, join_commands, join_server, systemd_unit
+from tiercast import errors
+from tiercast.common import settings
 
 CALLED = """#!/bin/sh
 echo "$*" >> {log}

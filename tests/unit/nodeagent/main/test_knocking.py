@@ -6,11 +6,11 @@ import threading
 
 import pytest
 
-from coordinator import errors
 from coordinator.hop import streams
 from coordinator.trust import tls
 from nodeagent.main import join_client
 from tests.security import cluster
+from tiercast import errors
 
 
 def _closes_within_its_first_word(listener: socket.socket) -> None:

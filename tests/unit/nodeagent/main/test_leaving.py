@@ -12,12 +12,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, names
-from coordinator.host import disk, settings
+from coordinator import names
+from coordinator.host import disk
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client, join_server, leave_system, run_server
+from tiercast import errors
+from tiercast.common import settings
 
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")

@@ -3,10 +3,11 @@
 import msgspec
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation import bundles
 from coordinator.propagation.protocol import messages, server_status
 from nodeagent.main import import_bundle, role_commands
+from tiercast import errors
 
 WAITING = "waiting for its secrets from the coordinator"
 

@@ -5,11 +5,11 @@ import os
 import pytest
 from click import testing
 
-from coordinator import errors
 from coordinator.artifacts import release
 from nodeagent.installer import install
 from nodeagent.main import install_service, purge, service_commands
 from tests.unit.nodeagent.main import test_install_service
+from tiercast import errors
 
 DATA = ("state/shop/orders.db", "outbox/0a/entries", "logs/shop.log")
 OWN = ("identity/server.pem", "ledger/head", "secrets/db", "machine.json", "releases/1/app", "lock")

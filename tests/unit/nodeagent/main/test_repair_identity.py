@@ -4,13 +4,15 @@ import pathlib
 
 import pytest
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.hop import ledger
-from coordinator.host import disk, settings
+from coordinator.host import disk
 from coordinator.propagation.protocol import objects
 from coordinator.trust import authority
 from nodeagent.main import repair_identity, run_server
 from nodeagent.servershell import shell
+from tiercast import errors
+from tiercast.common import settings
 
 CLUSTER, SERVER, WALL = names.ClusterId("acme"), names.ServerId("id-a1"), 1_700_000_000.0
 FILES = (authority.TRUST_FILE, authority.ADMISSION_FILE, authority.JOINED_FILE)

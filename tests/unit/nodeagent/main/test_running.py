@@ -7,10 +7,12 @@ from typing import Any
 
 import pytest
 
-from coordinator import errors, names
-from coordinator.host import disk, event_loop, settings
+from coordinator import names
+from coordinator.host import disk, event_loop
 from coordinator.trust import authority, certificates
 from nodeagent.main import disk_space, repair_identity, run_server
+from tiercast import errors
+from tiercast.common import settings
 
 WALL = 1_790_000_000.0
 DAY = 86_400.0

@@ -7,9 +7,9 @@ import socket
 
 import pytest
 
-from coordinator import limits
 from nodeagent.main import check_machine, join_client
 from tests.support import mic_world
+from tiercast.common import limits
 
 ADDRESS = "127.0.84.1"
 

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import standby
-from coordinator.host import settings
 from coordinator.propagation.failover import copies, records
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state, data_files, instance_data
 from nodeagent.supervision.active_state import Mode
+from tiercast.common import settings
 
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
 UNMARKED = records.Record("group:g", holder=R1, fence=1, started=True)

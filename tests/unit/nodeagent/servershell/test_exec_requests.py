@@ -11,14 +11,14 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from coordinator import errors, limits
 from coordinator.config import exec_policy
-from coordinator.host import clock, settings
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders, orders
-from coordinator.support import exec_messages
 from nodeagent.servershell.requests import exec_requests, exec_stream
 from nodeagent.supervision import launcher
+from tiercast import errors
+from tiercast.api import exec_messages
+from tiercast.common import clock, limits, settings
 
 pytestmark = pytest.mark.anyio
 HEAD = ("id", 1, orders.CommandSequenceNumber())

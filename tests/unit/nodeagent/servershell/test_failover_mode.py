@@ -5,13 +5,13 @@ import msgspec
 import pytest
 
 from coordinator.config import model
-from coordinator.host import settings
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell.standbys import failover
 from tests.support import builders
 from tests.support.conditions import eventually
 from tests.unit.nodeagent.servershell import application_server
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 

@@ -4,11 +4,11 @@ import types
 
 import pytest
 
-from coordinator import errors
-from coordinator.apitypes import kv
-from coordinator.host import settings
 from nodeagent.servershell.local import local_keys, local_writes
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 EVERYTHING = (b"",)

@@ -9,11 +9,12 @@ import shutil
 import click
 import pytest
 
-from coordinator import errors
-from coordinator.host import error_count, settings
+from coordinator.host import error_count
 from nodeagent.main import clean
 from nodeagent.roles.programs import program_files
 from nodeagent.servershell.workers import node_folder
+from tiercast import errors
+from tiercast.common import settings
 
 NODE = "redis@10.0.0.1"
 

@@ -7,11 +7,12 @@ import shutil
 import anyio
 import pytest
 
-from coordinator import errors, limits
 from coordinator.host import disk
 from coordinator.propagation.outbox import messages, receiving, records
 from nodeagent.servershell.outbox import log, spool
 from tests.support import mic_world
+from tiercast import errors
+from tiercast.common import limits
 
 SALES, LOGS = "/kv/sales/{server}/", "/kv/logs/{server}/"
 

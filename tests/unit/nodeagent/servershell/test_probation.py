@@ -6,8 +6,9 @@ import anyio
 import pytest
 
 from coordinator import names
-from coordinator.host import clock, machine_record
+from coordinator.host import machine_record
 from nodeagent.servershell import probation
+from tiercast.common import clock
 
 SERVER = names.ServerId("s1")
 

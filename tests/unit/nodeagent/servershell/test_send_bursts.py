@@ -7,10 +7,10 @@ import anyio
 import pytest
 from anyio.streams import buffered
 
-from coordinator import limits
 from nodeagent.servershell.local import send_bursts, view_socket
 from tests.support import conditions
 from tests.unit.nodeagent.servershell import test_local_writes
+from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 OTHER_UID = 4242

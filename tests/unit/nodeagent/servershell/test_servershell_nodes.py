@@ -6,7 +6,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import effects, limits, names
+from coordinator import effects, names
 from coordinator.config import model
 from coordinator.propagation import operations
 from coordinator.propagation.child import subscriber
@@ -20,6 +20,7 @@ from nodeagent.servershell import acks, core
 from nodeagent.servershell import events as shell_events
 from nodeagent.supervision import machine, spec
 from tests.security import cluster
+from tiercast.common import limits
 
 PROCESS = effects.ProcessId(100, 7, "boot")
 LINK = names.LinkId(1)

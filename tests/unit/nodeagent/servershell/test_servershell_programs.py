@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.host import settings
 from coordinator.propagation import operations
-from coordinator.support import program_messages
 from nodeagent.servershell.requests import programs
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, log_writer
+from tiercast.api import program_messages
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 NODE = names.NodeName("dc1+web1@10.0.0.1")

@@ -11,7 +11,7 @@ import pytest
 
 from coordinator import names
 from coordinator.hop import credentials, driver
-from coordinator.host import disk, settings
+from coordinator.host import disk
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
@@ -21,6 +21,7 @@ from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 from tests.support import mic_world
+from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
 DAY_S = 86_400.0

@@ -6,16 +6,18 @@ import socket
 import msgspec
 import pytest
 
-from coordinator import errors, role
-from coordinator.client import local_socket
+from coordinator import role
 from coordinator.config import expansion, model, planned_services, topology
 from coordinator.propagation.protocol import messages
-from coordinator.support import service_messages, service_tracker
+from coordinator.support import service_tracker
 from nodeagent.basedrole import events
 from nodeagent.servershell.services import own_services, site_peers
 from nodeagent.supervision import machine
 from tests.unit.nodeagent.basedrole import test_artifact_gate as artifact_gate
 from tests.unit.nodeagent.servershell import application_server
+from tiercast import errors
+from tiercast.api import service_messages
+from tiercast.connection import local_socket
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
 OLD, NEW = (msgspec.structs.replace(artifact_gate.OLD, params={"port": port}) for port in (8000, 8001))

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from coordinator import effects, limits, names
+from coordinator import effects, names
 from coordinator.config import expansion, long_stops, topology
 from coordinator.host import procfs
 from coordinator.propagation.protocol import messages
@@ -11,6 +11,7 @@ from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import orphans, ready_marks, stop_order
 from tests.support import builders
+from tiercast.common import limits
 
 PROCESS = effects.ProcessId(7, 1, "boot")
 

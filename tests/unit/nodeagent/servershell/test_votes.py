@@ -9,12 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import standby
-from coordinator.host import settings
 from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity, orders
-from coordinator.support import atomic_file
 from nodeagent.servershell.standbys import active_roles, promotion, votes
 from nodeagent.supervision import active_state
+from tiercast.common import atomic_file, settings
 
 pytestmark = pytest.mark.anyio
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")

@@ -3,13 +3,14 @@
 import msgspec
 import pytest
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import model
 from coordinator.propagation.protocol import events, messages
 from nodeagent.basedrole import follower
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 from tests.unit.nodeagent.servershell.test_servershell_nodes import LINK, PROCESS
+from tiercast.common import limits
 
 
 class Pair:

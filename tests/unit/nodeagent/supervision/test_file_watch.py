@@ -5,8 +5,9 @@ import contextlib
 import anyio
 import pytest
 
-from coordinator.support import atomic_file, syscalls
+from coordinator.support import syscalls
 from nodeagent.supervision import file_watch
+from tiercast.common import atomic_file
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600.0

@@ -7,8 +7,8 @@ import random
 import msgspec
 import pytest
 
-from coordinator.support import program_messages
 from nodeagent.supervision import exits, log_index, log_reader, log_writer
+from tiercast.api import program_messages
 
 LIMIT = 4000
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator import errors
-from coordinator.host import settings
 from nodeagent.main import clean
 from nodeagent.supervision import shared_data, state_links
+from tiercast import errors
+from tiercast.common import settings
 
 
 def start(state, role, identity):

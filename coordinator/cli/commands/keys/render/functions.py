@@ -6,13 +6,11 @@ from typing import Any, Protocol
 import jinja2
 import msgspec
 
-from coordinator import errors
-from coordinator.apitypes import services
 from coordinator.cli.commands.keys.render import key_index, snapshot
-from coordinator.client import api_client
-from coordinator.config import findings
 from coordinator.config.compiler import sandbox, template_values, template_warnings
-from coordinator.support import service_messages
+from tiercast import errors
+from tiercast.api import findings, service_messages, services
+from tiercast.connection import api_client
 
 USAGE = {
     "key": "key(NAME) or key(NAME, DEFAULT)",

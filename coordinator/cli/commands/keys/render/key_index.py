@@ -10,9 +10,9 @@ import collections
 import os
 from collections.abc import Callable
 
-from coordinator import errors
 from coordinator.cli.commands.keys.render import snapshot
-from coordinator.client import api_client
+from tiercast import errors
+from tiercast.connection import api_client
 
 _SEPARATE_READS = 32  # in one top-level folder; after that many, the folder that they have in common is read
 DENIED = frozenset({errors.NotAllowedError.code, errors.UsageError.code})

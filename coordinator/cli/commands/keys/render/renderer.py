@@ -20,12 +20,13 @@ from typing import IO, NoReturn, TypeVar
 
 import msgspec
 
-from coordinator import errors, limits
 from coordinator.cli import exits, session
 from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.cli.commands.keys.render import output_file, schedule, snapshot, sources, template
 from coordinator.host import program_problems, safe_files
-from coordinator.support import decoding, redaction, syscalls, wording
+from coordinator.support import syscalls
+from tiercast import errors
+from tiercast.common import decoding, limits, redaction, wording
 
 _Result = TypeVar("_Result")
 FILE = "{file}"

@@ -11,7 +11,7 @@ Invariants:
 import enum
 import math
 
-from coordinator.support import backoff
+from tiercast.common import backoff
 
 QUIET_S = 0.2  # changes that are closer together than this form a burst
 LONGEST_DELAY_S = 2.0  # keys that never stop changing still reach the file

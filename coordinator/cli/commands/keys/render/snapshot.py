@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from coordinator.apitypes import kv
+from tiercast.api import kv
 
 USER_KEYS = "/kv/"
 

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from coordinator import errors, limits
-from coordinator.apitypes import kv, services
 from coordinator.cli import fleet, session
 from coordinator.cli.commands.keys import kv_published, kv_requests
 from coordinator.cli.commands.keys.render import key_index, snapshot
-from coordinator.client import api_client, key_requests, local_socket, service_requests
-from coordinator.client.portable import runtimes
 from coordinator.config import selection as selectors
-from coordinator.support import service_messages, wording
+from tiercast import errors
+from tiercast.api import kv, service_messages, services
+from tiercast.common import limits, wording
+from tiercast.connection import api_client, key_requests, local_socket, service_requests
+from tiercast.connection.portable import runtimes
 
 if TYPE_CHECKING:
     from tiercast import transport

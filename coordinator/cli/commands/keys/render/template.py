@@ -13,10 +13,10 @@ from collections.abc import Mapping
 import jinja2
 import msgspec
 
-from coordinator import errors
 from coordinator.cli.commands.keys.render import functions, snapshot
 from coordinator.config.compiler import late_values, sandbox, template_dialect, template_errors, template_warnings
-from coordinator.support import redaction, wording
+from tiercast import errors
+from tiercast.common import redaction, wording
 
 SIZE_CHARACTERS = 4 * 1024 * 1024  # the largest value of a key fits, with room for the text around it
 _WARNINGS_SHOWN = 10  # a loop can cause one for each key

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from coordinator import errors
+from tiercast import errors
 
 FULL: Final = frozenset(number for number, lacks in errors.LACKS.items() if lacks == "disk_full")
 SCARCE: Final = frozenset(errors.LACKS) - {errno.EROFS}

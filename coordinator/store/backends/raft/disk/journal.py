@@ -19,10 +19,12 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number, redaction, renamed_fields
+from coordinator.support import format_number, renamed_fields
+from tiercast import errors
+from tiercast.common import redaction
 
 FORMAT: Final = 1
 RESERVE_BYTES: Final = 1024 * 1024

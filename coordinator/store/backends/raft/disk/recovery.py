@@ -9,11 +9,12 @@ from pathlib import Path
 
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import effects, names
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
 from coordinator.support import renamed_fields
+from tiercast import errors
 
 
 class OpenedMember(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):

@@ -14,11 +14,13 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.store import image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number, redaction
+from coordinator.support import format_number
+from tiercast import errors
+from tiercast.common import redaction
 
 FORMAT: Final = 1
 PREFIX: Final = "snapshot-"

@@ -12,9 +12,9 @@ Invariants:
 import contextlib
 from typing import Final, NamedTuple
 
-from coordinator import errors
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import files, journal, snapshot
+from tiercast import errors
 
 CHUNK_BYTES: Final = 256 * 1024
 PREFIX: Final = "incoming-"

@@ -5,12 +5,13 @@ import json
 import pytest
 
 from coordinator.cli.output import document_text
-from coordinator.config import applications, equivalence, expansion, findings, model, reading
+from coordinator.config import applications, equivalence, expansion, model, reading
 from coordinator.config.compiler import running
 from coordinator.config.reading import document as document_reading
 from coordinator.config.rules import versions
 from tests.support import application_documents as documents
 from tests.support import source_documents
+from tiercast.api import findings
 
 CATALOGUE = source_documents.CATALOGUE
 

@@ -7,12 +7,12 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import errors
-from coordinator.apitypes import base
 from coordinator.config import expansion, initial_document, model, reading
 from coordinator.config.compiler import running
 from coordinator.config.reading import explanation
 from tests.support import source_documents, terminal
+from tiercast import errors
+from tiercast.api import base
 
 NEW = initial_document.basic_document(
     server="c1", address="10.1.0.11", site="central", master_domain="acme", fqdn="acme.test"

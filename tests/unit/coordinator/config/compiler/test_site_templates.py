@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from coordinator import limits
 from coordinator.config import expansion, model, standby
 from coordinator.config.compiler import values
 from tests.support.source_documents import check, check_text, compiled, data, only_finding, roles, shop
+from tiercast.common import limits
 
 AGENT = "roles: {agent: {type: process, params: {command: [agent]}, run_on: %s}}"
 NAT = """

@@ -1,0 +1,427 @@
+"""Defines the requests for users' keys: range, transaction, watch and lease.
+
+A key that starts with `/` is absolute, and any other key is relative to `/kv/`. Keys and values are text. With
+`encoding: "base64"`, the keys and values of a request are base64. In a response, an item that is not valid UTF-8
+is encoded in the same way and has `encoding: "base64"` too.
+"""
+
+import base64
+from typing import Annotated, Literal
+
+import msgspec
+
+from tiercast.common import decoding, limits
+
+Encoding = Literal["", "base64"]
+
+
+class _Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    encoding: Encoding = ""
+
+
+class Range(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Reads one key or, with `prefix`, all keys that start with it. An empty prefix selects everything under
+    `/kv/`.
+    """
+
+    key: str = ""
+    prefix: bool = False
+    after: str = ""
+    """Return only keys greater than this one, which is the last key of the previous page."""
+    limit: int = 0
+    revision: int = 0
+    """Read at this store revision, or at the current one if 0."""
+    keys_only: bool = False
+
+
+class Pair(msgspec.Struct, frozen=True, kw_only=True):
+    """A key and a value, as text or in base64."""
+
+    key: str
+    value: str = ""
+    encoding: Annotated[str, decoding.open_enum("", "base64")] = ""
+
+    @property
+    def data(self) -> bytes:
+        """Return the value as bytes."""
+        return base64.b64decode(self.value) if self.encoding == "base64" else self.value.encode()
+
+    @property
+    def text(self) -> str:
+        """Return the value as text. Raises `UnicodeDecodeError` if the value is not UTF-8."""
+        return self.data.decode()
+
+    @property
+    def name(self) -> str:
+        """Return the key for display, with bytes that are not UTF-8 escaped."""
+        return base64.b64decode(self.key).decode("utf-8", "backslashreplace") if self.encoding == "base64" else self.key
+
+
+class Item(Pair, frozen=True, kw_only=True):
+    """A key with its value."""
+
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
+    lease: int = 0
+
+
+class Reporter(msgspec.Struct, frozen=True, kw_only=True):
+    """Says how old the keys are that one server has reported. A time is null if it is unknown."""
+
+    server: str
+    online: bool
+    age_s: float | None
+    """For how long the server has been unable to report changes, which is 0 while it is online."""
+    received_s: float | None
+    """The time since the server's last change arrived."""
+
+
+class Ranged(msgspec.Struct, frozen=True, kw_only=True):
+    """The keys that a range request found at the store revision `revision`, in sorted order. If `more` is set,
+    there is another page. To get that page, repeat the request at the same revision, with `after` set to the last
+    key.
+    """
+
+    revision: int
+    items: tuple[Item, ...]
+    more: bool = False
+    reporters: tuple[Reporter, ...] | msgspec.UnsetType = msgspec.UNSET
+    """If some of the keys are reported keys, their servers."""
+
+
+class _Change(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    request: str = ""
+    """An idempotency id. A request that is repeated with the same id within ten minutes is executed only once."""
+
+
+class Put(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    key: str
+    value: str = ""
+    lease: int = 0
+    ttl_s: float | msgspec.UnsetType = msgspec.UNSET
+    """Delete the key after this many seconds, unless it is written again. The key gets a lease that ends with it."""
+
+
+class Delete(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    key: str
+    prefix: bool = False
+
+
+class Compare(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """One condition of a transaction. A key that does not exist has version 0 and no value."""
+
+    key: str
+    target: Literal["version", "create", "mod", "lease", "value"] = "version"
+    relation: Literal["=", "!=", "<", ">"] = "="
+    number: int = 0
+    value: str = ""
+
+
+class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """One operation of a transaction. Depending on `op`, it has the fields of `Put`, `Delete` or `Range`."""
+
+    op: Literal["put", "delete", "get"]
+    key: str
+    value: str = ""
+    lease: int = 0
+    prefix: bool = False
+    limit: int = 0
+    ttl_s: float | msgspec.UnsetType = msgspec.UNSET
+    registration: bool | msgspec.UnsetType = msgspec.UNSET
+    """Marks a put with a lease as a service registration, which does not start a history."""
+
+
+class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A transaction. If all conditions hold, `success` is executed, and otherwise `failure`. All operations take
+    effect atomically at one revision.
+    """
+
+    compare: tuple[Compare, ...] = ()
+    success: tuple[Operation, ...] = ()
+    failure: tuple[Operation, ...] = ()
+
+
+class Response(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one operation of a transaction."""
+
+    op: Annotated[str, decoding.open_enum("put", "delete", "get")]
+    deleted: int = 0
+    items: tuple[Item, ...] = ()
+    more: bool = False
+
+
+class Done(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a write. If `repeated` is set, the request had already been executed earlier. The response then
+    reports the original outcome. It lacks the results of the individual operations if they can no longer be determined.
+    """
+
+    revision: int
+    succeeded: bool = True
+    responses: tuple[Response, ...] = ()
+    repeated: bool = False
+
+
+class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """Requests the changes to a key or prefix, starting at the store revision `revision`, or from now on if
+    `revision` is 0. The response is sent as soon as there is a change, or after `wait_s` seconds.
+    """
+
+    key: str = ""
+    prefix: bool = False
+    revision: int = 0
+    wait_s: float = 0.0
+    previous: bool = False
+    """Add the key's previous value to each event. If a previous value is no longer stored, the response is a reset."""
+
+
+class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A change to one key. For a deletion, the item contains only the key and the revision."""
+
+    type: Annotated[str, decoding.open_enum("put", "delete")]
+    item: Item
+    previous: Item | None = None
+    """The key before the change, if the watch has requested it and the key existed."""
+
+
+class Watched(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to a watch, with all changes up to `revision`. The next request should start at `revision +
+    1`. If `reset` is set, the changes have been compacted, and the client must read the keys again at `revision`
+    or later.
+    """
+
+    revision: int
+    events: tuple[Event, ...] = ()
+    reset: bool = False
+
+
+class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    ttl_s: float
+
+
+class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    lease: int
+
+
+class Lease(msgspec.Struct, frozen=True, kw_only=True):
+    """A lease and its remaining time. The lease lasts at least `left_s` more seconds. The current leader computes
+    this time from the last renewal that it saw.
+    """
+
+    lease: int
+    ttl_s: float
+    left_s: float
+    holder: str = ""
+
+
+class Ended(msgspec.Struct, frozen=True, kw_only=True):
+    """Confirms that the lease was revoked and its keys were deleted."""
+
+    lease: int
+
+
+class Leases(msgspec.Struct, frozen=True, kw_only=True):
+    leases: tuple[Lease, ...]
+    omitted: int | msgspec.UnsetType = msgspec.UNSET
+    """If puts with a TTL have created too many leases for one response, the number of those that are not listed."""
+
+
+class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The request of an operation that takes no parameters."""
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True):
+    """How much of the quota the keys under `/kv/` use."""
+
+    revision: int
+    keys: int
+    size_bytes: int
+    quota_keys: int
+    quota_bytes: int
+    server_prefixes: tuple[str, ...] = ()
+    """The prefixes of `keys.report` and `keys.outbox`, under which only servers write."""
+    former_outboxes: tuple[str, ...] = ()
+    """The outbox prefixes of earlier documents, under which only servers write entries."""
+    history_prefixes: tuple[str, ...] = ()
+    """The prefixes of `keys.history`."""
+    history_entries: int = 0
+    """The entries of all histories. They are not a part of `keys`, but count against `quota_keys` too."""
+    history_bytes: int = 0
+    """The part of `size_bytes` that the histories use."""
+
+
+class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Reads the recent changes of one key or, with `prefix`, of all keys that start with it."""
+
+    key: str = ""
+    prefix: bool = False
+    limit: int = 0
+    after: str = ""
+    """The field `next` of the previous page."""
+
+
+class HistoryEntry(Pair, frozen=True, kw_only=True):
+    """One change of a key. An entry of the type `gap` says that changes may be missing at its place."""
+
+    type: Annotated[str, decoding.open_enum("put", "delete", "expire", "gap")]
+    revision: int = 0
+    """The store revision of the change, or 0 if it is unknown."""
+    time: float | None = None
+    """The time of the change in seconds since 1970, or null if it is unknown."""
+    account: str = ""
+    """Who has made the change. It is empty for an expiry, and if the account is unknown."""
+    lease: int = 0
+
+
+class History(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of changes, newest first."""
+
+    revision: int
+    recorded: bool
+    """Whether `keys.history` covers the key, or a part of the prefix."""
+    entries: tuple[HistoryEntry, ...] = ()
+    mod_revision: int = 0
+    """For a single key, its current revision, or 0 if the key does not exist."""
+    next: str = ""
+    """If there is another page, the value of `after` for it."""
+
+
+class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    key: str
+    prefix: bool = False
+
+
+class Purged(msgspec.Struct, frozen=True, kw_only=True):
+    """The numbers of keys and of history entries that a purge has removed."""
+
+    revision: int
+    deleted: int
+    entries: int
+
+
+class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
+    """An address at which a coordinator accepts direct connections."""
+
+    host: str
+    port: int
+    active: bool = True
+    """Whether the address belongs to the active coordinator."""
+
+
+class Endpoints(msgspec.Struct, frozen=True, kw_only=True):
+    """The addresses for direct connections, in the order in which a client should try them."""
+
+    endpoints: tuple[Endpoint, ...] = ()
+
+
+class AwaitTurn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Waits until `key`, which was created at `revision`, is the oldest key with the prefix `queue`. The response is
+    sent after at most `wait_s` seconds.
+    """
+
+    queue: str
+    key: str
+    revision: int
+    wait_s: float = 0.0
+
+
+class Turn(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports whether the caller's key exists and is the oldest in a lock's queue."""
+
+    first: bool
+
+
+class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Asks which servers have stored a change to a published key. `revision` identifies the change. The response is
+    sent as soon as every reachable server has stored the change, or after `wait_s` seconds.
+    """
+
+    key: str = ""
+    revision: int = 0
+    """The store revision of the change, or 0 for the current revision."""
+    wait_s: float = 0.0
+
+
+class Delivery(msgspec.Struct, frozen=True, kw_only=True):
+    """Reports which servers have stored a change to a published key, and which have not yet."""
+
+    revision: int
+    confirmed: int
+    """The number of servers that have the change on disk."""
+    waiting: tuple[str, ...] = ()
+    """The reachable servers that have not confirmed the change yet."""
+    offline: tuple[str, ...] = ()
+    """The unreachable servers that have not confirmed the change."""
+
+
+class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
+    """Published keys that were read from a server's local copy, as of one store revision."""
+
+    generation: int
+    revision: int
+    age_s: float
+    """The seconds since the coordinator last confirmed that the server's copy of the keys was current."""
+    items: tuple[Item, ...] = ()
+
+
+class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):
+    """The changes between two states of a server's local copy of the published keys. If `reset` is set, `events`
+    lists every existing key instead.
+    """
+
+    generation: int
+    revision: int
+    age_s: float
+    events: tuple[Event, ...] = ()
+    reset: bool = False
+
+
+class LocalWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """Confirms that a reported key or an outbox entry is on its server's disk."""
+
+    key: str
+    id: str = ""
+    """The ID of an outbox entry, which is the last part of its key."""
+    deleted: int = 0
+    committed: bool = False
+    """Whether the coordinator is known to have committed the write."""
+    repeated: bool = False
+    """Whether an earlier `send` with the same ID of the sender has appended the entry."""
+
+
+class Take(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """Removes the outbox entries that a consumer has processed, and claims the next ones under `prefix` for as long as
+    `lease` lasts. A lease holds entries of one outbox at a time. If no entry is free, the response is sent after at
+    most `wait_s` seconds.
+    """
+
+    prefix: str
+    lease: int
+    done: str = ""
+    """The key of the entry that the consumer has processed."""
+    wait_s: float = 0.0
+    limit: Annotated[int, msgspec.Meta(ge=0, le=limits.KV_PAGE_KEYS)] = 1
+    """The most entries to claim. With 0, the request only reports."""
+    processed: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.KV_PAGE_KEYS)] = ()
+    """The keys of further entries that the consumer has processed."""
+    failed: str = ""
+    """The key of an entry that the consumer could not process. The entry stays, and becomes a problem."""
+    cause: Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)] = ""
+    """Why that entry has failed."""
+    skip: tuple[str, ...] = ()
+    """The keys of failed entries. While such an entry exists, the consumer gets nothing from its outbox."""
+
+
+class Taken(msgspec.Struct, frozen=True, kw_only=True):
+    """The entry that a consumer now holds, if there is one."""
+
+    item: Item | None = None
+    id: str = ""
+    following: tuple[Item, ...] = ()
+    """If the request has a `limit` above 1, the next entries of the same outbox, which the consumer holds too."""
+    more: bool = False
+    """Without an item, whether other consumers hold entries or connected servers are still delivering some."""
+    backlog: int = 0
+    """Without an item, the number of entries that are known to wait on the servers."""
+    offline: tuple[str, ...] = ()
+    """Without an item, the offline servers that may hold further entries."""

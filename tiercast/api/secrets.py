@@ -1,0 +1,142 @@
+"""Defines the requests and responses for secrets. Only `Put` and `Value` contain the value of a secret."""
+
+import msgspec
+
+from tiercast.api import base
+from tiercast.api import stages as apitypes_stages
+
+
+@apitypes_stages.with_options(without=("strand",))
+class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The rollout options of a request that changes secrets."""
+
+    message: str = ""
+    dry_run: bool = False
+
+
+class Put(_Change, frozen=True, kw_only=True):
+    """Sets a new value for a secret. If roles use the secret, the new value is rolled out to them, and the request
+    accepts the same rollout options as an apply request.
+    """
+
+    name: str
+    value: bytes
+
+    def __repr__(self) -> str:
+        return f"Put(name={self.name!r})"
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The result of setting a secret, with the version under which the value is stored."""
+
+    name: str
+    version: int
+    unchanged: bool
+    """Whether the secret already had this value."""
+    applied: base.Applied | None = None
+    """The revision that rolls out the new version of the secret, or None if no role uses the secret."""
+    previous: int = 0
+    """The version of the secret that was in use before this request, or 0 if there was none."""
+
+
+class Rotate(_Change, frozen=True, kw_only=True):
+    """Gives secrets new generated values, and rolls the values out as one revision."""
+
+    patterns: tuple[str, ...]
+    """The names of the secrets, or shell patterns such as `db/*`."""
+
+
+class NewVersion(msgspec.Struct, frozen=True):
+    name: str
+    version: int
+    in_use: bool
+    """Whether a role of the active revision uses the secret."""
+
+
+class Rotated(msgspec.Struct, frozen=True):
+    secrets: tuple[NewVersion, ...]
+    applied: base.Applied | None = None
+    """The revision that rolls out the new versions, or None if no role uses any of the secrets."""
+
+
+class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    name: str
+
+
+class Removed(msgspec.Struct, frozen=True):
+    name: str
+    versions: int
+    """The number of deleted versions."""
+
+
+class Reveal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    name: str
+    version: int = 0
+    """The version of the secret to read, or 0 for the current version."""
+
+
+class Value(msgspec.Struct, frozen=True):
+    name: str
+    version: int
+    value: bytes
+
+    def __repr__(self) -> str:
+        return f"Value(name={self.name!r}, version={self.version})"
+
+
+class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    prefix: str = ""
+    """Include only the secrets whose names begin with this text."""
+
+
+class Listed(msgspec.Struct, frozen=True):
+    """A secret and its current version."""
+
+    name: str
+    version: int
+    kept: tuple[int, ...]
+    """The versions of the secret that the coordinator still stores."""
+    roles: int
+    """The number of role instances that use the secret in the active revision."""
+    author: str = ""
+    created: float = 0.0
+    lost: bool = False
+    """Whether the active revision uses a version that the store does not have, for example after a recovery."""
+
+
+class Listing(msgspec.Struct, frozen=True):
+    secrets: tuple[Listed, ...]
+
+
+class Use(msgspec.Struct, frozen=True):
+    """Describes which version of a secret one role uses."""
+
+    name: str
+    server: str
+    role: str
+    version: int
+    """The version of the secret with which the role runs, as last reported, or 0 if the version is unknown."""
+    current: int
+    """The secret's version in the active revision, or 0 if the role does not use the secret in that revision."""
+    state: str
+    """The state of the role's version: `current`, `outdated`, `staged` (newer than the active revision),
+    `pending`, `failed` or `unknown`.
+    """
+    online: bool
+    detail: str = ""
+
+
+class Status(msgspec.Struct, frozen=True):
+    uses: tuple[Use, ...]
+
+
+class Known(msgspec.Struct, frozen=True):
+    """A secret that a server has received."""
+
+    name: str
+    version: int
+    """The highest version that the server has received."""
+    is_current: bool
+    """Whether the server may know the secret's current value, in which case the secret should be rotated."""
+    in_use: bool = True
+    """Whether a role of the active revision, or of the rollout in progress, uses the secret."""

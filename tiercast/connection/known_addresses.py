@@ -1,0 +1,166 @@
+"""Keeps the addresses of one system, and the order in which a client tries them.
+
+- The user's own addresses come first, and are never removed.
+- The learned addresses are those that a verified web role announced last. If the addresses come from a context, the
+  context is kept current too, provided that this user may write its file.
+- An address that has failed is tried last.
+"""
+
+import contextlib
+import math
+import os
+import stat
+import threading
+from collections.abc import Iterable
+
+import msgspec
+
+from tiercast import errors
+from tiercast.common import clock as clocks
+from tiercast.common import endpoints, limits
+from tiercast.connection import contexts
+
+LEARNED = 32  # bounds the time that a request can spend on addresses that the user has not chosen
+RETURN_S = 300.0
+"""How long a client prefers a learned address to an own address that has failed. An attempt can cost seconds."""
+
+Server = tuple[str, int]
+
+
+def parse(server: str) -> Server:
+    """Return the host and port of a system's URL. Raises `UsageError` if the URL is invalid."""
+    scheme, hosts, rest = endpoints.split_url(server if "://" in server else f"https://{server}")
+    endpoint = endpoints.parse(hosts, limits.PORT_WS)
+    if scheme != "https" or endpoint is None or rest.strip("/"):
+        raise errors.UsageError(
+            f"{endpoints.redact_url(server)} is not a valid address of a system",
+            hint="write the address in the form https://host:8443",
+        )
+    return endpoint.host.lower(), endpoint.port
+
+
+def parse_valid(urls: Iterable[str]) -> list[Server]:
+    """Return the distinct hosts and ports of those URLs that are valid."""
+    result: dict[Server, None] = {}
+    for url in urls:
+        with contextlib.suppress(errors.UsageError):
+            result[parse(url.strip())] = None
+    return list(result)
+
+
+def with_moved(context: contexts.Context, url: str, announced: str) -> contexts.Context:
+    """Return the context with the address to which the API is moving. `announced` is the last announcement of a web
+    role, which is empty if the system is too old for one.
+
+    If the context begins with the address of a web role, the move may retire that address, so the new one comes first.
+    Any other address, such as a proxy's, stays first.
+    """
+    own, learned = context.own_servers, [one for one in context.learned_servers if one != url]
+    if announced and parse(own[0]) not in parse_valid(announced.split(",")):
+        return context if url in context.servers else context.with_servers(own, (url, *learned))
+    return context.with_servers((url, *(one for one in own if one != url)), learned)
+
+
+class KnownAddresses:
+    """The addresses of one client. Threads may share an instance."""
+
+    def __init__(self, context: contexts.Context, clock: clocks.MonotonicClock) -> None:
+        self._context, self._clock = context, clock
+        self._own = list(dict.fromkeys(map(parse, context.own_servers)))
+        self._learned = self._without_own(context.learned_servers)
+        self._failed_at: dict[Server, float] = {}
+        self._is_saving = threading.Lock()
+        self.announced = ""
+        """The last announcement of a web role."""
+        self.unsaved_reason = ""
+        """Why the context does not have the learned addresses, or an empty string."""
+
+    def in_order(self) -> list[Server]:
+        """Return the addresses in the order in which the next request should try them."""
+        failed_at = self._failed_at.copy()
+        if all(server in failed_at for server in (*self._own, *self._learned)):
+            self._reload()
+        servers = sorted((*self._own, *self._learned), key=lambda server: failed_at.get(server, -math.inf))
+        if servers[0] in self._own:
+            return servers
+        due = [one for one in self._own if failed_at.get(one, -math.inf) + RETURN_S < self._clock.monotonic()]
+        return list(dict.fromkeys((*due, *servers)))
+
+    def is_own(self, server: Server) -> bool:
+        return server in self._own
+
+    def record_failure(self, server: Server) -> None:
+        self._failed_at[server] = self._clock.monotonic()
+
+    def record_success(self, server: Server) -> None:
+        self._failed_at.pop(server, None)
+
+    def follow_move(self, url: str) -> None:
+        """Add the address to which a web role has moved. Raises `UsageError` if the address is invalid."""
+        if parse(url) not in self._own:
+            current = self._context.with_servers(list(map(_to_url, self._own)), list(map(_to_url, self._learned)))
+            moved = with_moved(current, url, self.announced)
+            self._own = parse_valid(moved.own_servers)
+            self._learned = self._without_own(moved.learned_servers)
+
+    def learn(self, announced: str) -> None:
+        """Replace the learned addresses with those in a web role's announcement.
+
+        The address of a system's only web role is not added, because that role is what the own addresses lead to.
+        """
+        if not announced or announced == self.announced:
+            return
+        self.announced, urls = announced, announced.split(",")
+        if len(urls) == 1 and not self._learned:
+            return
+        if parse_valid(urls) and (learned := self._without_own(urls)) != self._learned:
+            self._learned = learned
+            self._save()
+
+    def _without_own(self, urls: Iterable[str]) -> list[Server]:
+        return [server for server in parse_valid(urls) if server not in self._own][:LEARNED]
+
+    def _stored(self, known: contexts.Contexts) -> contexts.Context | None:
+        """Return this client's context, unless the user has since pointed it to another system or other addresses."""
+        assert isinstance(self._context, contexts.StoredContext)
+        stored = known.contexts.get(self._context.name)
+        is_same = stored and (stored.ca, stored.own_servers) == (self._context.ca, self._context.own_servers)
+        return stored if is_same else None
+
+    def _reload(self) -> None:
+        """Add the addresses that other clients have saved in the context since this client last got a response."""
+        if isinstance(self._context, contexts.StoredContext):
+            with contextlib.suppress(errors.UsageError):
+                if stored := self._stored(contexts.read(self._context.place)):
+                    learned = self._without_own((*map(_to_url, self._learned), *stored.learned_servers))
+                    if learned != self._learned:
+                        self._learned, self.announced = learned, ""
+
+    def _save(self) -> None:
+        """Save the learned addresses in the context. A request never waits for the file, and never fails for it."""
+        context = self._context
+        if not isinstance(context, contexts.StoredContext) or not self._is_saving.acquire(blocking=False):
+            return
+
+        def updated(known: contexts.Contexts) -> contexts.Contexts:
+            if (stored := self._stored(known)) is None:
+                return known
+            current = stored.with_servers(stored.own_servers, list(map(_to_url, self._learned)))
+            return msgspec.structs.replace(known, contexts={**known.contexts, context.name: current})
+
+        try:
+            status = context.place.stat()
+            if status.st_uid != os.geteuid() or not status.st_mode & stat.S_IWUSR:
+                self.unsaved_reason = f"{context.place} is read-only or belongs to another user"
+            else:
+                contexts.change(context.place, updated, wait_s=0.0)
+        except errors.InUseError:
+            pass  # another command is changing the file, and the next client will save the addresses
+        except (errors.UsageError, OSError):
+            self.unsaved_reason = f"{context.place} cannot be updated"
+        finally:
+            self._is_saving.release()
+
+
+def _to_url(server: Server) -> str:
+    return f"https://{endpoints.Endpoint(*server)}"

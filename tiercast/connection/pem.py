@@ -1,0 +1,34 @@
+"""Reads certificate files in the forms in which users save them: PEM in any encoding, indented or with comments,
+or DER as Windows exports it.
+
+Invariant: the result is ASCII PEM and never includes a private key from the same file.
+"""
+
+import base64
+import re
+import textwrap
+
+from tiercast import errors
+from tiercast.common import decoding
+
+_CERTIFICATES = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----\n?", re.DOTALL)
+_DER = b"\x30\x82"  # a DER sequence of 256 bytes or more
+
+
+def certificates(data: bytes) -> str:
+    """Return the certificates in a file's content as PEM, without checking that they are valid. Raises `UsageError`
+    if the file contains no certificate.
+    """
+    if data.startswith(_DER):
+        lines = textwrap.wrap(base64.b64encode(data).decode(), 64)
+        return "\n".join(["-----BEGIN CERTIFICATE-----", *lines, "-----END CERTIFICATE-----", ""])
+    text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
+    if text.isascii() and "PRIVATE KEY-----" not in text:
+        return text
+    result = "".join(_CERTIFICATES.findall(text))
+    if not result or not result.isascii():
+        raise errors.UsageError(
+            "the file contains no certificate",
+            hint="use a PEM file that contains the line -----BEGIN CERTIFICATE-----",
+        )
+    return result

@@ -1,0 +1,71 @@
+"""Selects the system to connect to from options, environment variables and the contexts file."""
+
+import pathlib
+from collections.abc import Mapping
+
+import msgspec
+
+from tiercast import errors
+from tiercast.common import redaction, settings
+from tiercast.connection import contexts, dev_servers, pem
+
+SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
+
+
+def select_context(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
+    """Return the addresses, CA and token to use. Raises `UsageError` if no system is configured, or if its
+    context or CA certificate is missing.
+
+    The arguments take precedence over the environment variables, and the variables take precedence over the
+    context called `name`. Without any context, a running `tiercast dev` is used.
+    """
+    server = server or settings.variable(environment, SERVER)
+    is_complete = server and CA in environment and not name
+    context = contexts.Context("") if is_complete else _stored_context(environment, name, server)
+    ca = settings.variable(environment, CA)
+    ca = _read_ca_file(ca) if ca else context.ca
+    token = settings.variable(environment, TOKEN).strip() or context.token
+    if not server:
+        return msgspec.structs.replace(context, ca=ca, token=token)
+    several = tuple(filter(None, map(str.strip, server.split(",")))) if "," in server else ()
+    return contexts.Context(several or server, ca, token)
+
+
+def _stored_context(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:
+    place = contexts.path(environment)
+    known = contexts.read(place)
+    name = name or known.current
+    if name in known.contexts:
+        stored = known.contexts[name]
+        return contexts.StoredContext(stored.server, stored.ca, stored.token, place=place, name=name)
+    if not (known.contexts or name or server) and (found := dev_servers.find(place)):
+        return found
+    if not known.contexts and server:
+        raise errors.UsageError(
+            f"no CA certificate is configured for {server}",
+            hint=(
+                f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that "
+                "has a context for the system"
+            ),
+        )
+    if not known.contexts:
+        raise errors.UsageError(
+            f"no system is configured: there is no context in {place}",
+            hint=(
+                "run `tiercast dev` to try Tiercast, run `tiercast server init` to create a system, or copy the "
+                "contexts file from the machine on which the system was initialised"
+            ),
+        )
+    raise errors.UsageError(
+        f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",
+        hint="run `tiercast context use NAME` to select one of the known contexts",
+    )
+
+
+def _read_ca_file(path: str) -> str:
+    try:
+        return pem.certificates(pathlib.Path(path).read_bytes())
+    except (OSError, errors.UsageError) as error:
+        raise errors.UsageError(
+            f"cannot read {path}: {redaction.reason(error)}", hint=f"{CA} must be the path of a PEM file"
+        ) from None
