@@ -2,41 +2,43 @@
 
 `Client` sends requests to the coordinator. `Local` reads the published keys and the configuration from the server
 on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
+
+The server is built on the subpackages, so the public names are loaded on first use: a worker process that needs only
+`tiercast.errors` does not load the client. This package never imports `coordinator`.
 """
 
-from tiercast import isolation
+import importlib
+from typing import TYPE_CHECKING
 
-isolation.install()
-
-# ruff: noqa: E402 the imports below depend on the call above
-from tiercast.client import Changes, Client
-from tiercast.entries import Entry
-from tiercast.leases import Lease, Lock
-from tiercast.local import Local
-from tiercast.outcome import Outcome
-from tiercast.registrations import Registration
-from tiercast.shared import (
-    ConflictError,
-    Event,
-    HistoryEntry,
-    Item,
-    LocalWrite,
-    NoCoordinatorError,
-    NoSpaceError,
-    NotAllowedError,
-    NotFoundError,
-    RefusedError,
-    Service,
-    TiercastError,
-    TimedOutError,
-    TooLargeError,
-    UnknownOutcomeError,
-    UnreachableError,
-    UsageError,
-    Watch,
-)
-from tiercast.transactions import Compare, Delete, Get, Put
-from tiercast.transport import InvalidDocumentError
+if TYPE_CHECKING:
+    from tiercast.client import Changes, Client
+    from tiercast.entries import Entry
+    from tiercast.leases import Lease, Lock
+    from tiercast.local import Local
+    from tiercast.outcome import Outcome
+    from tiercast.registrations import Registration
+    from tiercast.shared import (
+        ConflictError,
+        Event,
+        HistoryEntry,
+        Item,
+        LocalWrite,
+        NoCoordinatorError,
+        NoSpaceError,
+        NotAllowedError,
+        NotFoundError,
+        RefusedError,
+        Service,
+        TiercastError,
+        TimedOutError,
+        TooLargeError,
+        UnknownOutcomeError,
+        UnreachableError,
+        UsageError,
+        Watch,
+    )
+    from tiercast.transactions import Compare, Delete, Get, Put
+    from tiercast.transport import InvalidDocumentError
 
 __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
@@ -44,3 +46,28 @@ __all__ = [
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
     "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch", "HistoryEntry",
 ]  # fmt: skip
+
+_MODULES = {
+    "Changes": "client", "Client": "client", "Entry": "entries", "Lease": "leases", "Lock": "leases", "Local": "local",
+    "Outcome": "outcome", "Registration": "registrations", "Compare": "transactions", "Delete": "transactions",
+    "Get": "transactions", "Put": "transactions", "InvalidDocumentError": "transport",
+}  # fmt: skip
+"""The module of each public name that is not in `shared`."""
+
+if not TYPE_CHECKING:  # a type checker would otherwise accept every name
+
+    def __getattr__(name: str) -> object:
+        if name in __all__:
+            globals()[name] = getattr(importlib.import_module(f"{__name__}.{_MODULES.get(name, 'shared')}"), name)
+            return globals()[name]
+        if name.isidentifier() and name.islower() and not name.startswith("_"):
+            try:
+                return importlib.import_module(f"{__name__}.{name}")
+            except ModuleNotFoundError as error:
+                if error.name != f"{__name__}.{name}":
+                    raise
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

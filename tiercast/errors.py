@@ -1,4 +1,4 @@
-"""Defines the exceptions for operational errors. An invalid document produces validation errors (`config.findings`)
+"""Defines the exceptions for operational errors. An invalid document produces validation errors (`api.findings`)
 instead of an exception, and a bug fails an assertion.
 
 Every class has a stable `code`, from which `api` derives the HTTP status and `cli` the exit code. A message starts

@@ -17,6 +17,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 _ROOTS = ("coordinator.", "nodeagent.", "bench.")
+_WITHOUT_WARNING = (
+    "coordinator.errors", "coordinator.limits", "coordinator.apitypes.", "coordinator.client.local_socket",
+    "coordinator.client.portable", "coordinator.config.findings", "coordinator.support.backlog",
+    "coordinator.support.group_states", "coordinator.support.job_messages", "coordinator.support.machine_facts",
+    "coordinator.support.service_messages",
+)  # fmt: skip
+"""The former modules that releases have offered to programs, or whose classes the client returns."""
 _CO_COROUTINE = 0x80  # as in `inspect`, which is slow to import
 _unbound_modules: list[types.ModuleType] = []
 
@@ -104,7 +111,8 @@ class Finder:
                 setattr(module, name, _import_attribute(place))
         else:
             sys.modules[module.__name__] = current_module
-        warnings.warn(f"{module.__name__} is {current_name}", DeprecationWarning, stacklevel=2)
+        if not module.__name__.startswith(_WITHOUT_WARNING):
+            warnings.warn(f"{module.__name__} is {current_name}", DeprecationWarning, stacklevel=2)
 
 
 def _accept_keywords(function: Callable[..., Any], keywords: dict[str, str]) -> Callable[..., Any]:
@@ -176,26 +184,29 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
     """Loads a module from its file, and makes its former names and keywords available."""
 
     def exec_module(self, module: types.ModuleType) -> None:
-        def resolve_former_name(name: str) -> object:
-            is_listed = f"\n{name}=" in NAME_SECTIONS.get(module.__name__, "")
-            if not is_listed or "." in name:
-                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
-            place = _successors(module.__name__)[name]
-            warnings.warn(f"{module.__name__}:{name} is {place}", DeprecationWarning, stacklevel=2)
-            return _import_successor(place, former_keywords(module.__name__).get(name))
-
-        vars(module)["__getattr__"] = resolve_former_name
         super().exec_module(module)
-        names, keywords = former_names(module.__name__), former_keywords(module.__name__)
-        for former, current in names.items():
-            class_name, _, member = former.rpartition(".")
-            if class_name:
-                setattr(vars(module)[class_name], member, _FormerMember(member, current, keywords.get(former)))
-        for path in keywords.keys() - names.keys():
-            class_name, _, name = path.rpartition(".")
-            _accept_keywords_in_place(vars(module)[class_name] if class_name else module, name, keywords[path])
-        if vars(module)["__getattr__"] is resolve_former_name:
-            _unbound_modules.append(module)
+        _add_former_names(module)
+
+
+def _add_former_names(module: types.ModuleType) -> None:
+    def resolve_former_name(name: str) -> object:
+        is_listed = f"\n{name}=" in NAME_SECTIONS.get(module.__name__, "")
+        if not is_listed or "." in name:
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+        place = _successors(module.__name__)[name]
+        warnings.warn(f"{module.__name__}:{name} is {place}", DeprecationWarning, stacklevel=2)
+        return _import_successor(place, former_keywords(module.__name__).get(name))
+
+    names, keywords = former_names(module.__name__), former_keywords(module.__name__)
+    for former, current in names.items():
+        class_name, _, member = former.rpartition(".")
+        if class_name:
+            setattr(vars(module)[class_name], member, _FormerMember(member, current, keywords.get(former)))
+    for path in keywords.keys() - names.keys():
+        class_name, _, name = path.rpartition(".")
+        _accept_keywords_in_place(vars(module)[class_name] if class_name else module, name, keywords[path])
+    if vars(module).setdefault("__getattr__", resolve_former_name) is resolve_former_name:
+        _unbound_modules.append(module)
 
 
 def bind_former_names() -> None:
@@ -240,6 +251,8 @@ class _AttributeFinder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
+        if fullname.startswith("coordinator.client.portable."):  # the package has moved as a whole, and has these files
+            return Finder().find_spec(fullname, path)
         if fullname not in NAME_SECTIONS and fullname not in KEYWORD_SECTIONS:
             return None
         spec = importlib.machinery.PathFinder.find_spec(fullname, path, target)
@@ -259,5 +272,8 @@ def install() -> None:
     function on import, and repeated calls have no effect.
     """
     if not any(isinstance(finder, Finder) for finder in sys.meta_path):
+        loaded = {*sys.modules} & {*NAME_SECTIONS, *KEYWORD_SECTIONS}  # the program has used the client first
         sys.meta_path.insert(0, _AttributeFinder())
         sys.meta_path.append(Finder())
+        for name in loaded:
+            _add_former_names(importlib.import_module(name))

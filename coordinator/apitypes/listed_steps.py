@@ -1,4 +1,4 @@
-"""Converts the steps of a migration to their API representation. This module is separate from `apitypes.steps`, so
+"""Converts the steps of a migration to their API representation. This module is separate from `tiercast.api.steps`, so
 that CLI commands can start without importing the migration planner.
 """
 

@@ -23,17 +23,16 @@ _BY_PACKAGE = {
     "json": ("", ".decoder", ".encoder", ".scanner"),
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
     "coordinator.": ("role",),
-    "coordinator.apitypes.": (
-        "applications", "artifacts", "base", "migration", "people", "prepare", "programs", "secrets", "unsupported",
-        "views",
-    ),
     "coordinator.cli.": ("line_breaks", "polling", "rollout_wait"),
     "coordinator.cli.commands.keys.": ("kv_lock", "user_command", "watchdog"),
     "coordinator.cli.output.": ("application_text",),
-    "coordinator.client.": ("local_socket", "polling", "taking", "waiting"),
+    "tiercast.api.": (
+        "applications", "artifacts", "base", "measurements", "migration", "people", "prepare", "programs", "secrets",
+        "unsupported", "views",
+    ),
+    "tiercast.common.": ("atomic_file", "redaction", "units"),
+    "tiercast.connection.": ("dev_servers", "local_socket", "polling", "taking", "waiting"),
     "tiercast.connection.portable.": ("closable",),
-    "coordinator.host.": ("dev_servers", "disk"),
-    "coordinator.support.": ("atomic_file", "measurements", "metric_catalogue", "redaction", "units"),
 }  # fmt: skip
 MODULES = tuple(package + name for package, names in _BY_PACKAGE.items() for name in names)
 _LOCK = _thread.RLock()

@@ -2,6 +2,9 @@
 
 Data goes to stdout and messages go to stderr. Text from the API or from a program may contain control characters,
 which are never written to a terminal.
+
+The client connects to the system that `tiercast.connection.selection` finds: the one that `TIERCAST_SERVER`,
+`TIERCAST_TOKEN` and `TIERCAST_CA` describe, or a context in the file `TIERCAST_CONTEXT_FILE`.
 """
 
 import contextlib

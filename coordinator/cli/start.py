@@ -1,7 +1,7 @@
 """The entry point of `tiercast`. This module makes sure that pressing Ctrl-C during start-up, while the other
 modules are being imported, prints no traceback.
 
-No module of this project may be imported before the signal handler is set.
+Before the signal handler is set, this module may import only what the package `coordinator` has already loaded.
 """
 
 import atexit
@@ -10,6 +10,8 @@ import os
 import signal
 import sys
 from typing import NoReturn
+
+from coordinator import _own_client
 
 INTERRUPTED = 130
 COLLECT_AFTER = 100_000  # the imports create about as many objects, and none of them is garbage
@@ -23,6 +25,12 @@ def main() -> NoReturn:
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:
         signal.signal(signal.SIGINT, _exit_interrupted)
+    if not _own_client.is_installed():
+        sys.exit(
+            f"error: the files in {_own_client.FOLDER} are missing; uninstalling tiercast-client removes them\n"
+            "hint: install the full package again, for example with `pip install --force-reinstall --no-deps .` in a "
+            "checkout"
+        )
     if sys.flags.isolated:  # the user's role types stay importable, but cannot replace a module of the command
         sys.path += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     gc.set_threshold(COLLECT_AFTER)

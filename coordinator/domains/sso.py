@@ -26,7 +26,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """The identity provider and the group mappings. `apitypes.sso.Configure` describes the fields."""
+    """The identity provider and the group mappings. `tiercast.api.sso.Configure` describes the fields."""
 
     issuer: str = ""
     client_id: str = ""

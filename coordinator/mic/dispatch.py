@@ -1,4 +1,4 @@
-"""Maps each API operation to its handler function, as listed in the route table `apitypes.routes`."""
+"""Maps each API operation to its handler function, as listed in the route table `tiercast.api.routes`."""
 
 import importlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping

@@ -81,7 +81,8 @@ def module(name: str) -> dict[str, Any]:
 def environment() -> list[str]:
     """Variables that the program reads."""
     fields = "\n".join(settings.PREFIX + one.upper() for one in settings.Settings.__struct_fields__)
-    roots = [pathlib.Path(str(importlib.import_module(one).__file__)).parent for one in ("coordinator", "nodeagent")]
+    packages = map(importlib.import_module, ("coordinator", "nodeagent", "tiercast"))
+    roots = [pathlib.Path(str(package.__file__)).parent for package in packages]
     texts = [file.read_text(encoding="utf-8") for root in roots for file in sorted(root.rglob("*.py"))]
     return sorted(set(re.findall(r"TIERCAST_[A-Z]+(?:_[A-Z]+)*", "\n".join((fields, *texts)))))
 

@@ -31,6 +31,7 @@ PRELOADED = (
     "coordinator.cli.deferred",
     "coordinator.cli.main",
     "coordinator.cli.http.https",
+    "coordinator.client.https",  # the released path
     "tiercast.connection.https",
     "coordinator.cli.commands.status",
     "coordinator.cli.commands.configuration.revisions",

@@ -75,4 +75,4 @@ def test_the_checker_imports_nothing_from_the_product():
     loaded = subprocess.run(
         [sys.executable, "-c", script], cwd=command_runs.ROOT, capture_output=True, text=True, check=True
     )
-    assert not {name.partition(".")[0] for name in loaded.stdout.split()} & {"coordinator", "nodeagent"}
+    assert not {name.partition(".")[0] for name in loaded.stdout.split()} & {"coordinator", "nodeagent", "tiercast"}

@@ -5,7 +5,7 @@ import re
 from tests.tidy import tree
 from tiercast.common import limits
 
-LIMITS = tree.ROOT / "coordinator" / "limits.py"
+LIMITS = tree.ROOT / "tiercast" / "common" / "limits.py"
 CONSTANT = re.compile(r"^([A-Z][A-Z0-9_]*)\b.*=")
 
 

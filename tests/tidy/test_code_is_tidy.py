@@ -42,7 +42,7 @@ def test_no_module_has_a_name_that_could_hold_anything() -> None:
 
 
 def test_every_package_has_a_docstring() -> None:
-    folders = {path.parent for path in tree.python_files(*tree.PRODUCT, "tiercast", "distribution")}
+    folders = {path.parent for path in tree.python_files(*tree.PRODUCT, "distribution")}
     undocumented = [
         tree.place(path)
         for path in sorted(folder / "__init__.py" for folder in folders)
@@ -129,7 +129,7 @@ def test_no_command_goes_through_a_shell() -> None:
 
 def test_no_setting_of_the_product_reaches_the_plain_transport() -> None:
     """The product imports nothing of the bench, and opens no listener and no dial of a network without TLS."""
-    for path in tree.python_files("coordinator", "nodeagent"):
+    for path in tree.python_files("coordinator", "nodeagent", "tiercast"):
         for node in tree.nodes(path):
             if isinstance(node, ast.Import):
                 assert not any(alias.name.split(".")[0] == "bench" for alias in node.names), path

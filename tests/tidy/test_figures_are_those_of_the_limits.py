@@ -1,4 +1,4 @@
-"""Figures that the pages tell: each is a bound of `tiercast/common/limits.py`, and stands in the page as it is there."""
+"""Figures that the pages tell: each is a bound of `limits.py`, and stands in the page as it is there."""
 
 import pytest
 

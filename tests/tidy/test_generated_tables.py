@@ -141,7 +141,7 @@ def parameters(params, inherited=()):
 
 
 def problem_kinds():
-    """Describe each constant of `apitypes.problems` other than the severities, from its docstring."""
+    """Describe each constant of `tiercast.api.problems` other than the severities, from its docstring."""
     rows = []
     for node, following in itertools.pairwise(tree.syntax(tree.ROOT / "tiercast/api/problems.py").body):
         if isinstance(node, ast.Assign) and isinstance(node.value, ast.Constant):
@@ -188,7 +188,7 @@ def test_the_table_of_error_codes_has_every_code():
 
 def test_every_metric_that_the_code_names_is_in_the_catalogue():
     """Some metrics exist only in rare states, in which a wrong name would make the whole scrape fail."""
-    nodes = (node for path in tree.python_files("coordinator", "nodeagent") for node in tree.nodes(path))
+    nodes = (node for path in tree.python_files("coordinator", "nodeagent", "tiercast") for node in tree.nodes(path))
     calls = (node for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute))
     uses = {
         (call.func.attr, call.args[0].value)

@@ -41,7 +41,7 @@ def test_only_whole_parts_of_names_are_counted():
 
 def test_no_private_word_becomes_more_frequent():
     counts = collections.Counter()
-    for path in tree.python_files(*tree.PRODUCT, "tiercast", "distribution", "examples", "tests"):
+    for path in tree.python_files(*tree.PRODUCT, "distribution", "examples", "tests"):
         if not FROZEN.match(tree.place(path)):
             counts += count_name_parts(f"{path.stem}\n{path.read_text(encoding='utf-8')}")
     totals = {forms: sum(counts[form] for form in forms.split("/")) for forms in LIMITS}

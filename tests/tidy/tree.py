@@ -7,7 +7,7 @@ import pathlib
 from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PRODUCT = ("coordinator", "nodeagent", "bench")
+PRODUCT = ("coordinator", "nodeagent", "tiercast", "bench")
 FOLDERS = (*PRODUCT, "tests", "docs", "examples", ".ci")
 TEXT_SUFFIXES = {
     ".py",

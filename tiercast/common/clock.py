@@ -8,10 +8,12 @@ import time
 from typing import Protocol
 
 
-class MonotonicClock(Protocol):
-    """The part of `coordinator.effects.Clock` that the client needs."""
+class Clock(Protocol):
+    """The client's name for `coordinator.effects.Clock`, which belongs to the contract of role types."""
 
     def monotonic(self) -> float: ...
+
+    def wall(self) -> float: ...
 
 
 class SystemClock:

@@ -1,6 +1,4 @@
-"""Names the compatibility modes that a response can announce. The module `coordinator.host.compatibility` implements all
-modes.
-"""
+"""Names the compatibility modes that responses announce. `coordinator.host.compatibility` implements them."""
 
 from typing import Final
 

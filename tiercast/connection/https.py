@@ -42,7 +42,7 @@ class HttpsClient:
     def __init__(
         self,
         context: contexts.Context,
-        clock: clocks.MonotonicClock = clocks.SystemClock(),  # noqa: B008 it holds nothing
+        clock: clocks.Clock = clocks.SystemClock(),  # noqa: B008 it holds nothing
         sleep: Callable[[float], None] = time.sleep,
         environment: Mapping[str, str] = os.environ,
         *,

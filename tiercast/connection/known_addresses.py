@@ -64,7 +64,7 @@ def with_moved(context: contexts.Context, url: str, announced: str) -> contexts.
 class KnownAddresses:
     """The addresses of one client. Threads may share an instance."""
 
-    def __init__(self, context: contexts.Context, clock: clocks.MonotonicClock) -> None:
+    def __init__(self, context: contexts.Context, clock: clocks.Clock) -> None:
         self._context, self._clock = context, clock
         self._own = list(dict.fromkeys(map(parse, context.own_servers)))
         self._learned = self._without_own(context.learned_servers)

@@ -28,7 +28,7 @@ _View = TypeVar("_View", bound=_Indexed)
 class Poller:
     """Sends long polls to the API."""
 
-    def __init__(self, client: api_client.Client, clock: clocks.MonotonicClock, sleep: Callable[[float], None]) -> None:
+    def __init__(self, client: api_client.Client, clock: clocks.Clock, sleep: Callable[[float], None]) -> None:
         self.client, self.clock, self._sleep = client, clock, sleep
         self.body = b"null"
         """The JSON of the view that `watch` yielded last."""

@@ -20,7 +20,7 @@ class RetryBudget:
     0 if the caller does its own retries.
     """
 
-    def __init__(self, clock: clocks.MonotonicClock, sleep: Callable[[float], None], for_s: float) -> None:
+    def __init__(self, clock: clocks.Clock, sleep: Callable[[float], None], for_s: float) -> None:
         self._clock = clock
         self._sleep = sleep
         self._for_s = for_s

@@ -1,1 +1,1 @@
-"""Receives the redirect of a single sign-on login. The package `coordinator.client` sends the requests to the API."""
+"""Receives the redirect of a single sign-on login. The package `tiercast.connection` sends the requests to the API."""

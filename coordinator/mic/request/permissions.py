@@ -1,7 +1,7 @@
 """Checks permissions by API operation, account and kind of connection. The default is to deny.
 
 A request is allowed only if the account's role, the account's domain and the token's scopes all permit it.
-`apitypes.routes` lists the requirements of each operation. Three checks are left to the request handlers:
+`tiercast.api.routes` lists the requirements of each operation. Three checks are left to the request handlers:
 
 - If users of other domains may call an operation, its handler must limit the response to the caller's domain.
 - The handler of an operation on keys must check the key prefixes of the token's scopes.

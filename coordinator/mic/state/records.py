@@ -301,7 +301,7 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
     plan_ms: float = 0.0
     """The time from the request to the commit. Negative if the coordinator made the change automatically."""
     view: bytes = b""
-    """The timings of the rollout, as an `apitypes.traces.TraceView` in JSON. The field is empty until the rollout
+    """The timings of the rollout, as an `tiercast.api.traces.TraceView` in JSON. The field is empty until the rollout
     has ended.
     """
 

@@ -105,14 +105,11 @@ def init(  # noqa: PLR0913 one parameter per option
     The command creates the certificate authority, the server's identity, an initial configuration, and a one-time
     secret for the first login.
     """
-    from coordinator.config import expansion, model  # noqa: PLC0415
+    from coordinator.config import expansion, model  # noqa: PLC0415 heavy, and only this command needs them
     from coordinator.host import staging  # noqa: PLC0415
     from coordinator.runtime.server_commands import bootstrap  # noqa: PLC0415
     from coordinator.runtime.store import engine  # noqa: PLC0415
-    from tiercast.common import (
-        clock,  # noqa: PLC0415
-        limits,  # noqa: PLC0415 heavy from here on, and only this command needs it
-    )
+    from tiercast.common import clock, limits  # noqa: PLC0415
     from tiercast.connection import contexts  # noqa: PLC0415
 
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
@@ -164,12 +161,7 @@ def _address(given: str | None) -> str:
 def _install_and_wait(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
     """Run `tiercast server install --now`, and wait until the coordinator responds."""
     from tiercast.common import clock  # noqa: PLC0415
-    from tiercast.connection import (  # noqa: PLC0415 as above
-        api_client,
-        contexts,  # noqa: PLC0415
-        https,
-        retry,
-    )
+    from tiercast.connection import api_client, contexts, https, retry  # noqa: PLC0415 as above
 
     current = click.get_current_context()
     assert current.parent is not None

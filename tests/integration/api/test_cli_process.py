@@ -146,7 +146,7 @@ async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, ne
     async with system(tmp_path) as running:
         done = await anyio.run_process([sys.executable, "-vc", entry, *words.split()], env=running.environment)
     imported = set(re.findall(r"^import '(.+)' #", done.stderr.decode().partition("\nSTART\n")[2], re.MULTILINE))
-    own = {name for name in imported if name.startswith("coordinator.")}
+    own = {name for name in imported if name.startswith(("coordinator.", "tiercast."))}
     assert own.intersection(deferred.MODULES) == needed
     assert imported.isdisjoint(NOT_NEEDED), imported.intersection(NOT_NEEDED)
     assert 0 < len(own) <= OWN_MODULES, sorted(own)

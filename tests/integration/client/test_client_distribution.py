@@ -11,7 +11,6 @@ import zipfile
 import pytest
 from hatchling.builders import sdist, wheel
 
-from client import hatch_build
 from coordinator import program
 from distribution import client_wheel
 from tests.support import installation, small_client
@@ -60,18 +59,6 @@ def test_a_wheel_from_the_source_distribution_is_the_same(small, tmp_path):
 @pytest.mark.parametrize(("version", "expected"), [("0.9.1+2", "0.9.1+2"), ("0.9.1-hotfix", program.VERSION)])
 def test_the_wheel_has_the_version_of_the_archive_if_pip_accepts_it(tmp_path, version, expected):
     assert client_wheel.build(CHECKOUT, version, tmp_path).name == f"tiercast_client-{expected}-py3-none-any.whl"
-
-
-@pytest.mark.parametrize("statement", ["import requests", "def late():\n    from a import b", "import coordinator.b"])
-def test_the_build_rejects_an_import_that_would_fail_after_the_installation(tmp_path, statement):
-    for folder in ("client", "tiercast", "coordinator"):
-        (tmp_path / folder).mkdir()
-    shutil.copy(CHECKOUT / "pyproject.toml", tmp_path)
-    (tmp_path / "client/isolation.py").touch()
-    (tmp_path / "tiercast/__init__.py").write_text("from coordinator import shared")
-    (tmp_path / "coordinator/shared.py").write_text(statement)
-    with pytest.raises(ValueError, match=r"^coordinator\.shared"):
-        hatch_build.collect(tmp_path)
 
 
 def test_every_module_loads_without_import_hooks_or_the_constants_of_linux(small, tmp_path):

@@ -346,7 +346,7 @@ async def test_a_cancelled_local_call_closes_its_connection(tmp_path, monkeypatc
             await conditions.eventually(lambda: events[1:] == [b""])
 
 
-@pytest.mark.parametrize("own_file", ["coordinator.py", "tiercast/errors.py"])
+@pytest.mark.parametrize("own_file", ["coordinator.py", "coordinator/errors.py"])  # the released path
 @pytest.mark.parametrize("imports", ["tiercast, {}", "{}, tiercast"])
 async def test_the_client_works_in_a_program_with_its_own_coordinator_module(server, tmp_path, own_file, imports):
     (tmp_path / own_file).parent.mkdir(exist_ok=True)

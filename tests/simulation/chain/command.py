@@ -14,13 +14,20 @@ import msgspec
 
 import coordinator
 import nodeagent
+import tiercast
 from coordinator._former import loader
 from coordinator.host import role_types
 from tests.simulation.chain import mutation, ordinary_days, planted, play, records, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
 from tests.support import seeds
 
-NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
+NOT_PRELOADED = (
+    "__main__",
+    "coordinator.api.etcd",
+    "coordinator.store.backends.etcd",
+    "nodeagent.testing",
+    "tiercast._coordinator",
+)
 
 
 def main():
@@ -143,7 +150,7 @@ def prepare():
     host.install()
     shortcuts.install()
     registry.load()
-    for package in (coordinator, nodeagent):
+    for package in (coordinator, nodeagent, tiercast):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not any(part in module.name for part in NOT_PRELOADED):
                 importlib.import_module(module.name)

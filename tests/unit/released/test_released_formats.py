@@ -15,6 +15,7 @@ from msgspec import inspect
 
 import coordinator
 import nodeagent
+import tiercast
 from tests.released import encodings, formats, records, registry, releases
 
 FORMATS_SHA256 = {
@@ -82,7 +83,7 @@ def test_released_bytes_with_a_random_part_decode(release: releases.Release, nam
 
 
 def modules() -> Iterator[types.ModuleType]:
-    for package in (coordinator, nodeagent):
+    for package in (coordinator, nodeagent, tiercast):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not found.name.endswith("__main__"):
                 yield importlib.import_module(found.name)

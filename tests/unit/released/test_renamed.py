@@ -100,8 +100,9 @@ def test_no_table_repeats_a_section_or_an_entry(table):
 
 def test_every_line_of_the_table_leads_to_a_module():
     root = pathlib.Path(__file__).parents[3]
+    paths = [root / new.replace(".", "/") for new in loader.moved_modules().values()]
     assert [
-        new for new in loader.moved_modules().values() if not (root / new.replace(".", "/")).with_suffix(".py").exists()
+        path for path in paths if not path.with_suffix(".py").exists() and not (path / "__init__.py").exists()
     ] == []
 
 
@@ -127,8 +128,8 @@ def test_both_import_forms_work_in_a_fresh_process():
 
 BIND_ALL = """
 import builtins, importlib, warnings
-from coordinator import limits
 from coordinator._former import loader
+from tiercast.common import limits
 
 def resolve_all():
     found = {(module, name): getattr(module, name) for module, name in names}

@@ -213,7 +213,7 @@ class Local:
 
 
 def _socket_path(directory: str | os.PathLike[str] | None) -> str:
-    """Return the socket that `host.settings.ServerDirectoryLayout` defines for the current user."""
+    """Return the socket that `common.settings.ServerDirectoryLayout` defines for the current user."""
     if directory is None and (path := os.environ.get("TIERCAST_SOCKET", "").strip("\r\n")):
         return path
     default = os.environ.get("TIERCAST_DIR", "").strip("\r\n") or "/var/lib/tiercast"

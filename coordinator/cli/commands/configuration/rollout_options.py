@@ -42,7 +42,7 @@ _FLAGS: dict[str, tuple[str, dict[str, Any]]] = {
                         "Change the other sites although a site is frozen. The frozen site follows after the thaw."
                     )}),
 }
-"""The flag and the settings of each option, by its field in `apitypes.stages.Options`. `--stages` is defined apart,
+"""The flag and the settings of each option, by its field in `tiercast.api.stages.Options`. `--stages` is defined apart,
 because its value is parsed and can come from the environment.
 """
 # fmt: on

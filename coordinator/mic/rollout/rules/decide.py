@@ -129,7 +129,7 @@ class Wait(msgspec.Struct, frozen=True):
     """The decision to wait, because the rollout cannot continue yet."""
 
     code: str
-    """What the rollout is waiting for. `apitypes.stages.StagesView.waiting_for` lists the values."""
+    """What the rollout is waiting for. `tiercast.api.stages.StagesView.waiting_for` lists the values."""
     text: str = ""
     hint: str = ""
     """How an operator can end the wait."""

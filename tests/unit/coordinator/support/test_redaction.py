@@ -96,10 +96,7 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET} x", f"\ufeff{SECRET}é", f"{SECRET}\0"])
 def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
-    from tiercast.connection import (
-        contexts,  # noqa: PLC0415
-        https,  # noqa: PLC0415 as the command line has it
-    )
+    from tiercast.connection import contexts, https  # noqa: PLC0415 as the command line has it
 
     with pytest.raises(
         errors.UsageError,

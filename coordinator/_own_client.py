@@ -1,0 +1,30 @@
+"""Makes sure that the server is built on the package `tiercast` that was installed with it.
+
+Another package of that name may come first in `sys.path`. In particular, a program that uses the local client sets
+`PYTHONPATH=/opt/tiercast/lib`, and the commands and servers that it starts inherit that variable.
+"""
+
+import importlib
+import os
+import sys
+
+_ROOT = __file__.rsplit(os.sep, 2)[0]
+FOLDER = f"{_ROOT}{os.sep}tiercast"
+
+
+def is_installed() -> bool:
+    """Return whether the package exists. Uninstalling the distribution `tiercast-client` removes it."""
+    return os.access(f"{FOLDER}{os.sep}__init__.py", os.F_OK)
+
+
+def load() -> None:
+    """Import the package. If the program has already imported another one, add the subpackages to that one."""
+    if "tiercast" not in sys.modules and is_installed():
+        sys.path.insert(0, _ROOT)
+        try:
+            importlib.import_module("tiercast")
+        finally:
+            sys.path.remove(_ROOT)
+    folders = getattr(sys.modules.get("tiercast"), "__path__", [])
+    if FOLDER not in folders:
+        folders.append(FOLDER)
