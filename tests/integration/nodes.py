@@ -13,7 +13,7 @@ from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.roles import greeter_type, process_type
 from nodeagent.supervision import launcher
 from tests.integration import processes
-from tests.support import conditions
+from tests.support import conditions, timers
 from tiercast.common import clock
 
 CATALOGUE: role.Catalogue = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
@@ -45,7 +45,7 @@ class Node:
             server_directory=str(self.directory),
             log_path=str(self.log(wanted.name)),
             socket=str(self.directory / "socket"),
-            clock=clock.SystemClock(),
+            clock=timers.LoopClock(),
             random=clock.SystemRandom(),
             launcher=launcher.LinuxLauncher(bound=True),
             view=hooks.view,
@@ -61,7 +61,7 @@ class Node:
             self.catalogue,
             self.context,
             self.acks.append,
-            clock.SystemClock(),
+            timers.LoopClock(),
             disk.DirectoryDisk(self.directory),
         )
         async with anyio.create_task_group() as tasks:

@@ -16,7 +16,7 @@ from coordinator.api.http import connections, server
 from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.security import cluster
-from tests.support import fake_mic
+from tests.support import conditions, fake_mic, timers
 from tiercast.api import routes
 from tiercast.common import clock
 
@@ -257,18 +257,15 @@ async def test_a_connection_that_asks_nothing_is_closed(payload: bytes, monkeypa
 async def test_a_connection_that_rests_is_closed_and_a_busy_one_is_not(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connections, "HEAD_S", 0.5)
-    monkeypatch.setattr(connections, "REST_S", 1.0)
-    async with serving() as served:
-        async with aiohttp.ClientSession(f"http://{ADDRESS}:{served.port}") as session:
-            for _ in range(4):
-                async with session.get("/livez") as response:
-                    assert response.status == 200
-                await anyio.sleep(0.1)
-        async with await anyio.connect_tcp(ADDRESS, served.port) as stream:
+    monkeypatch.setattr(connections, "HEAD_S", 600.0)
+    monkeypatch.setattr(connections, "REST_S", 1200.0)
+    async with serving() as served, await anyio.connect_tcp(ADDRESS, served.port) as stream:
+        for _ in range(3):
             await stream.send(head("GET /livez HTTP/1.1"))
             assert b"200 OK" in await stream.receive()
-            assert await closed(stream)
+            await timers.skip(900)
+        await timers.skip(300)
+        assert await closed(stream)
 
 
 def count_live_connections() -> int:
@@ -345,9 +342,8 @@ async def test_who_reads_nothing_of_a_large_answer_is_closed(monkeypatch: pytest
         with socket.create_connection((ADDRESS, served.port)) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             raw.sendall(head(f"GET {CFG}/status HTTP/1.1", f"Authorization: Bearer {TOKEN}"))
-            with anyio.fail_after(ENDS_S):
-                while len(served.clients):  # noqa: ASYNC110 nobody tells
-                    await anyio.sleep(0.02)
+            await conditions.eventually(lambda: served.mic.calls, "the request has arrived")
+            await conditions.eventually(lambda: not len(served.clients), "the connection is closed")
 
 
 async def test_a_large_body_of_somebody_unknown_is_not_read_and_takes_nobodys_room() -> None:

@@ -15,6 +15,7 @@ from tests.support import conditions, direct_world, idle_time, manual
 from tiercast import aio, errors, leases, rollouts, transport
 from tiercast.api import base, kv
 from tiercast.connection import time_limits
+from tiercast.connection.portable import runtimes
 
 pytestmark = pytest.mark.integration
 on_both_paths = pytest.mark.parametrize("path", ["direct", "https"])
@@ -36,10 +37,10 @@ class Outage:
 
         monkeypatch.setattr(system.mic, "handle_request", handle)
 
-    def begin(self, kind):
+    def begin(self, kind, on_data=lambda _data: None):
         self.kind = kind
         for session in list(self._system.direct.sessions) if kind == "frozen" else ():
-            session.data_received = lambda _data: None
+            session.data_received = on_data
         if kind == "down":
             self._system.portal.call(self._system.stop_listening)
 
@@ -157,9 +158,17 @@ def test_the_timeout_of_a_lock_applies_at_a_frozen_coordinator(system, outage, p
 
 @pytest.mark.usefixtures("short_limits")
 def test_calls_with_short_timeouts_leave_a_frozen_direct_connection(system, outage, monkeypatch):
-    monkeypatch.setattr(time_limits, "FIRST_ATTEMPT_S", 2.0)  # the limit must not pass before the request is sent
-    client = system.client()
-    outage.begin("frozen")
+    client, allow_wait, received = system.client(), runtimes.allow_wait, []
+
+    def reach_the_limit_once_the_request_has_arrived(runtime, wait_s):
+        step_s = allow_wait(runtime, wait_s)
+        if received and isinstance(runtime, runtimes.Limited):
+            runtime.deadline = 0.0
+        return step_s
+
+    monkeypatch.setattr(time_limits, "FIRST_ATTEMPT_S", 600.0)
+    monkeypatch.setattr(runtimes, "allow_wait", reach_the_limit_once_the_request_has_arrived)
+    outage.begin("frozen", received.append)
     with pytest.raises(tiercast.TimedOutError):
         client.lock("moved", timeout=0).acquire()
     conditions.until(lambda: client._api.channel._slots[None].connection.failure, "the connection is closed")

@@ -24,20 +24,20 @@ from bench.demo import cleanup
 from tests.integration import two_site_cluster
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.integration.etcd_port import test_etcd_api_programs as programs
-from tests.support import conditions, mic_world
+from tests.support import conditions
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.root, pytest.mark.patroni]
 USER = "postgres"
 """PostgreSQL does not run as root."""
-TTL_S = 20  # the least that Patroni takes
-PACE = 4.0  # the store's clock runs so much faster, and with it the leases; MIC renews its own every second or two
+TTL_S = 60
+STEP_S = 40
 TICK_S = 0.05
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
 
 CONFIGURATION: dict[str, Any] = {
     "scope": "demo",
     "bootstrap": {
-        "dcs": {"ttl": TTL_S, "loop_wait": 1, "retry_timeout": 3},
+        "dcs": {"ttl": TTL_S, "loop_wait": 1, "retry_timeout": 25},
         "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "no-sync"],
     },
 }
@@ -136,11 +136,18 @@ async def members(session: aiohttp.ClientSession, node: Node) -> dict[str, str]:
     return {one["name"]: one["role"] if one["role"] == "leader" else one["state"] for one in found}
 
 
-async def until(session: aiohttp.ClientSession, node: Node, holds: Callable[[dict[str, str]], bool]) -> None:
+async def wait_for_members(session: aiohttp.ClientSession, node: Node, holds: Callable[[dict[str, str]], bool]) -> None:
     async def is_reached() -> bool:
         return holds(await members(session, node))
 
-    await conditions.eventually(is_reached, within_s=shops.WAIT_S, pause_s=TICK_S)
+    await conditions.eventually(is_reached, f"{node.name} sees the expected members", pause_s=TICK_S)
+
+
+async def wait_for_result(node: Node, statement: str, expected: str) -> None:
+    async def is_reached() -> bool:
+        return await node.ask(statement) == expected
+
+    await conditions.eventually(is_reached, f"`{statement}` returns {expected}", pause_s=TICK_S)
 
 
 async def replicated(primary: Node) -> None:
@@ -148,17 +155,27 @@ async def replicated(primary: Node) -> None:
     it.
     """
     written = await primary.ask("select pg_current_wal_lsn()")
-    question = f"select count(*) from pg_stat_replication where flush_lsn >= '{written}'"
-    with anyio.fail_after(shops.WAIT_S):
-        while await primary.ask(question) == "0":
-            await anyio.sleep(TICK_S)
+    await wait_for_result(primary, f"select count(*) > 0 from pg_stat_replication where flush_lsn >= '{written}'", "t")
 
 
-async def advance_clock(world: mic_world.World, hurry: anyio.Event) -> None:
-    """Keep real time while a live primary has to renew its lease, and go faster once `hurry` is set."""
-    while True:
-        await anyio.sleep(TICK_S)
-        world.clock.now += (PACE if hurry.is_set() else 1) * TICK_S
+async def read_key(shop: shops.Shop, name: str) -> dict[str, Any]:
+    (item,) = (await shop.json("get", f"/service/demo/{name}"))["kvs"]
+    return item
+
+
+async def pass_one_ttl(shop: shops.Shop, *running: Node) -> None:
+    """Advance the store's clock, which otherwise stands still, by more than a lease's TTL. After each step, wait until
+    the running nodes have renewed their leases.
+    """
+    leases = [(await read_key(shop, f"members/{node.name}"))["lease"] for node in running]
+
+    async def are_renewed() -> bool:
+        left_s = [(await shop.json("lease", "timetolive", f"{lease:x}"))["ttl"] for lease in leases]
+        return min(left_s) > TTL_S - STEP_S
+
+    for _ in range(TTL_S // STEP_S + 1):
+        shop.world.clock.now += STEP_S
+        await conditions.eventually(are_renewed, "Patroni renews its leases", pause_s=5 * TICK_S)
 
 
 @pytest.mark.system
@@ -166,7 +183,6 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
     async with (
         shops.opened(tmp_path) as shop,
         aiohttp.ClientSession() as session,
-        anyio.create_task_group() as tasks,
     ):
         await programs.as_program(shop, tmp_path / "program", "kv:/kv//service/:rw")
         for path in (tmp_path / "program").iterdir():
@@ -174,29 +190,31 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
         first, second = (Node(base, name, shop.port) for name in ("first", "second"))
         for path in (base, *base.iterdir()):
             shutil.chown(path, USER, USER)
-        hurry = anyio.Event()
-        tasks.start_soon(advance_clock, shop.world, hurry)
         try:
             first.start()
-            await until(session, first, lambda seen: "first" in seen)
+            await wait_for_members(session, first, lambda seen: "first" in seen)
             second.start()
-            await until(session, first, lambda seen: seen.get("first") == "leader")
+            await wait_for_members(session, first, lambda seen: seen.get("first") == "leader")
             await first.ask("create table kept (value int); insert into kept values (1)")
             follows = {"streaming", "running"}
-            await until(session, first, lambda seen: seen.get("second") in follows)
+            await wait_for_members(session, first, lambda seen: seen.get("second") in follows)
             await replicated(first)
+            leader = await read_key(shop, "leader")
+            await pass_one_ttl(shop, first, second)
+            assert (await read_key(shop, "leader"))["create_revision"] == leader["create_revision"]
             change = {"leader": "first", "candidate": "second"}
             async with session.post(f"http://{first.rest}/switchover", json=change) as response:
                 assert response.status == 200, await response.text()
-            await until(session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows)
-            with anyio.fail_after(shops.WAIT_S):  # Patroni names the leader before its promotion has ended
-                while await second.ask("select pg_is_in_recovery()") != "f":
-                    await anyio.sleep(TICK_S)
+            await wait_for_members(
+                session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows
+            )
+            # Patroni names the leader before its promotion has ended.
+            await wait_for_result(second, "select pg_is_in_recovery()", "f")
             await second.ask("insert into kept values (2)")
             await replicated(second)
             second.kill()
-            hurry.set()
-            await until(session, first, lambda seen: seen.get("first") == "leader")
+            await pass_one_ttl(shop, first)
+            await wait_for_members(session, first, lambda seen: seen.get("first") == "leader")
             assert await first.ask("select sum(value) from kept") == "3"
         except BaseException:
             print(*(path.read_text()[-4000:] for path in base.glob("*.log")), sep="\n\n")
@@ -204,4 +222,3 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
         finally:
             first.kill(signal.SIGQUIT)
             second.kill(signal.SIGQUIT)
-            tasks.cancel_scope.cancel()

@@ -20,7 +20,7 @@ from coordinator.cli import exits
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
 from tests.support import both_stores, loaded_commands, manual, small_client
-from tiercast import aio, leases, transport
+from tiercast import aio, transport
 from tiercast.common import limits, settings
 from tiercast.connection import portable
 
@@ -401,8 +401,7 @@ def test_a_snapshot_with_published_keys_needs_a_recovery_instead_of_a_restore(sy
         list(inspect.store_commands_for(settings.ServerDirectoryLayout(directory)).restore(snapshot))
 
 
-def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system, monkeypatch):
-    monkeypatch.setattr(leases, "FAILOVER_S", 600.0)  # even a long lease is then renewed every second
+def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):
     world, client = system.world, system.client
     watch = system.local("north-b").watch("flags/", prefix=True)
     alias = world.root / "alias"  # the power cut kills every process that names the server's directory
@@ -416,7 +415,7 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     )
     assert not client.wait_published("flags/x", client.delete("flags/missing"), timeout=10).waiting
     before = next(watch)
-    with client.lease(ttl=600) as lease, line_cut():
+    with line_cut():
         world.cut_power(BRANCH)
         for name in BRANCH:
             world.start(name)
@@ -432,9 +431,6 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
         assert "read-only; nothing was written" in finished(system.etcdctl("put", "flags/x", "lost")).stderr
         lock = ["etcdctl", f"--endpoints={NORTH}12:2379", "lock", "till", "echo", "locked"]
         two_site_cluster.until(lambda: finished(lock).stdout == "locked\n", "the branch's etcd grants a lock")
-        expiry = lease._until
-        two_site_cluster.until(lambda: lease._until > expiry, "the head office renews the lease during the cut")
-        assert lease.alive
     caught_up = next(watch)
     assert [(event.type, event.item.key) for event in caught_up.events] == [
         ("put", "/kv/flags/x"),
@@ -443,3 +439,14 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     two_site_cluster.until(lambda: "PUT\nflags/x\noff\n" in logs[0].read_text(), logs[0].read_text, 30)
     two_site_cluster.until(lambda: logs[1].read_text().endswith("/kv/flags/x  off\n"), logs[1].read_text, 30)
     world.stop_helpers()
+
+
+@pytest.mark.alone
+def test_a_lease_outlives_its_ttl_while_the_line_to_a_branch_is_cut(system):
+    client = system.client
+    with client.lease(ttl=3) as renewed, line_cut():
+        client.put("flags/renewed", "1", lease=renewed.id)
+        client.put("flags/expiring", "1", ttl=4)
+        two_site_cluster.until(lambda: client.get("flags/expiring") is None, "a later and longer lease expires")
+        assert (renewed.alive, client.get("flags/renewed").lease) == (True, renewed.id)
+    assert client.get("flags/renewed") is None

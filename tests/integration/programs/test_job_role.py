@@ -9,7 +9,7 @@ from nodeagent.roles import job_type
 from nodeagent.supervision import active_state, job_folder
 from tests.integration import nodes
 from tests.integration.programs.test_process_role import asynchronous
-from tests.support import conditions
+from tests.support import conditions, timers
 from tiercast.api import job_messages
 
 pytestmark = pytest.mark.integration
@@ -57,12 +57,15 @@ async def test_a_job_that_ignores_its_timeout_is_killed_with_all_its_processes(t
     folder = job_folder.Folder(tmp_path, "backup")
     script = "trap '' TERM; setsid sh -c 'echo $$ > child; exec sleep 1000' & echo $$ > parent; sleep 1000"
     async with nodes.Node(tmp_path, CATALOGUE).life() as node:
-        node.take(job(script, timeout="4s", stop={"timeout": "100ms"}))
+        node.take(job(script, timeout="10m", stop={"timeout": "100ms"}))
         await node.reaches("ready")
         submit(folder, 1)
+        pid_files = [node.state_of("backup") / name for name in ("parent", "child")]
+        await conditions.eventually(lambda: all(file.exists() and file.read_text() for file in pid_files))
+        await timers.skip(600)
         assert (await result_of(folder, 1)).run.result == "timed-out"
-        for name in ("parent", "child"):
-            command_line = pathlib.Path("/proc", (node.state_of("backup") / name).read_text().strip(), "cmdline")
+        for file in pid_files:
+            command_line = pathlib.Path("/proc", file.read_text().strip(), "cmdline")
             assert not command_line.exists() or not command_line.read_bytes()
 
 

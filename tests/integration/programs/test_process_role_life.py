@@ -21,7 +21,7 @@ from nodeagent.roles.programs import watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.programs.test_process_role import QUICK, SERVICE, asynchronous, plain, service
-from tests.support import conditions
+from tests.support import conditions, timers
 
 pytestmark = pytest.mark.integration
 
@@ -89,7 +89,7 @@ async def test_a_crash_of_the_program_does_not_stop_the_check_of_a_change(tmp_pa
 
 @asynchronous
 async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_otherwise(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: pathlib.Path,
 ) -> None:
     port = ports.free()
     seen = [
@@ -104,8 +104,11 @@ async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_o
         await node.reaches("ready")
         node.take(service(port, "two", applied=seen))
         await node.reaches("ready")
-        monkeypatch.setattr(process, "RELOAD_TAKEN_S", 3.0)
-        node.take(service(port, "three", applied=["sh", "-c", "echo has two; exit 1"]))
+        checks = tmp_path / "checks"
+        node.take(service(port, "three", applied=["sh", "-c", f"echo >> {checks}; echo has two; exit 1"]))
+        await conditions.eventually(lambda: checks.exists() and checks.stat().st_size > 1, "the first check has failed")
+        await conditions.eventually(lambda: node.output("web1").strip().endswith("config three"))
+        await timers.skip(process.RELOAD_TAKEN_S)
         ack = await node.reaches("accepted", "refused", "reload_not_taken")
         assert "has two" in ack.detail
         await conditions.eventually(lambda: node.output("web1").strip().endswith("config two"))
@@ -358,13 +361,17 @@ async def test_a_slow_starter_has_the_time_that_it_was_given(
 ) -> None:
     port = ports.free()
     monkeypatch.setattr(watching, "PROBE_SLOWEST_S", 0.1)
-    slow = SERVICE.replace("show()  #", "time.sleep(1.5); show()  #")
+    gate = tmp_path / "gate"
+    slow = SERVICE.replace("show()  #", f"import os\nwhile not os.path.exists('{gate}'): time.sleep(0.01)\nshow()  #")
     command = [*processes.python(slow), str(port), "{files}/a"]
     params = {"command": command, "files": {"a": ""}, "ready": {"tcp": port}}
     async with nodes.Node(tmp_path).life() as node:
         node.take(("web1", "process", {**params, "start_timeout": "500ms"}))
         await node.reaches("applied", "failed", "ready_timeout")
         node.take(("web1", "process", {**params, "start_timeout": "10m"}))
+        await node.reaches("applied")
+        await timers.skip(60)
+        gate.touch()
         await node.reaches("ready")
         assert not any(ack.code == "ready_timeout" for ack in node.acks if ack.version.revision == 2)
 

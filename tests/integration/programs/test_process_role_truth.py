@@ -25,7 +25,7 @@ from nodeagent.supervision import control_group, exits, ready_marks
 from tests.integration import nodes, processes
 from tests.integration.programs.test_process_role import QUICK, asynchronous, plain
 from tests.integration.programs.test_process_role_life import sh
-from tests.support import conditions
+from tests.support import conditions, timers
 
 pytestmark = pytest.mark.integration
 
@@ -48,12 +48,13 @@ def open_parents(folder):
 
 
 @asynchronous
-async def test_a_program_that_has_exited_is_not_ready_during_its_cleanup(tmp_path):
+async def test_a_program_that_has_exited_is_not_ready_during_its_cleanup(tmp_path, monkeypatch):
+    monkeypatch.setattr("nodeagent.roles.process.HOOK_TIMEOUT_S", 3600.0)
     cleanup = ["sh", "-c", "while [ ! -e proceed ]; do sleep 0.02; done"]
     async with nodes.Node(tmp_path).life() as node:
-        node.take(sh("exit 1", ready={"after": "2s"}, post_stop=cleanup))
+        node.take(sh("exit 1", ready={"after": "5m"}, start_timeout="10m", post_stop=cleanup))
         await conditions.eventually(lambda: node.acks and node.acks[-1].roles[0].code == "exited")
-        await anyio.sleep(2.1)  # the timer would have fired by now
+        await timers.skip(300)
         assert "ready" not in levels(node)
         (node.state_of("web1") / "proceed").touch()
 

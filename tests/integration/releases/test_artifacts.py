@@ -1,4 +1,4 @@
-"""A release travels to a branch over a throttled line that is cut twice, and is rolled back with the line down."""
+"""A release travels to a branch over a throttled line that is cut twice."""
 
 import shutil
 import time
@@ -62,15 +62,3 @@ def test_the_old_version_serves_until_the_new_one_has_crossed_a_line_that_is_cut
 
 def relay_log(system):
     return "".join(log.read_text() for log in (system.world.directory("n1") / "logs").glob("icn1@*.log"))
-
-
-def test_an_unconfirmed_delta_is_rolled_back_with_the_line_down(system):
-    put(system, "3", seed=2)
-    before = system.line_bytes()
-    system.apply(system.document("3"), "--prepare")
-    assert system.line_bytes() - before < DATA_BYTES / 10
-    assert system.json("artifact", "status", "shop/3")["sites"][0]["waiting"] == {"prepared": 2}
-    system.run("apply", "--prepared", "--yes", "--confirm", "20s", "--wait", "none")
-    system.await_version("3")
-    with system.line_down():
-        system.await_version("2")

@@ -290,14 +290,26 @@ def test_a_peer_with_an_ever_growing_bulk_queue_is_dropped_as_slow(
 def test_a_peer_that_sends_no_hello_is_disconnected(
     run: Run, ours: authority.Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(limits, "HELLO_S", linkends.WAIT_S)  # this is also the limit of a handshake
+
     async def main() -> None:
         async with listening(ours) as (server, parent):
             silent, known = linkends.Recorder(), linkends.Recorder()
             await dial.dial(ADDRESS, server.port, of(ours, "known"), known)
             await parent.until(lambda: parent.links)
             parent.links[0].authenticated()
-            monkeypatch.setattr(limits, "HELLO_S", 4.0)  # a handshake must finish within this time
+            has_handshake, gate, wait_for_hello = asyncio.Event(), asyncio.Event(), server._wait_until_closed
+
+            async def wait_for_hello_after_gate(*arguments: object) -> None:
+                has_handshake.set()
+                await gate.wait()
+                await wait_for_hello(*arguments)
+
+            monkeypatch.setattr(server, "_wait_until_closed", wait_for_hello_after_gate)
             await dial.dial(ADDRESS, server.port, of(ours, "silent"), silent)
+            await conditions.eventually(has_handshake.is_set)
+            monkeypatch.setattr(limits, "HELLO_S", 0.1)
+            gate.set()
             # These connections do not even start a handshake.
             raw = [socket.create_connection((ADDRESS, server.port)) for _ in range(3)]
             await silent.until(lambda: silent.reasons)

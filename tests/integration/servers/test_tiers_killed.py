@@ -191,9 +191,10 @@ def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Clus
 
 
 @pytest.mark.system
+@pytest.mark.alone
 def test_without_a_confirmation_the_old_word_comes_back(cluster: clusters.Cluster) -> None:
     old = cluster.word
-    number = begun(cluster, "tried", "--confirm", "20s")
+    number = begun(cluster, "tried", "--confirm", "5s")
     (cluster.world.root / "tried.gate").touch()
     clusters.until(lambda: greeting(cluster, "n2") == "tried", "the new word runs")
     clusters.until(lambda: greeting(cluster, "n2") == old, lambda: f"the old one is back: {cluster.status()}")
@@ -258,6 +259,7 @@ def acked(cluster: clusters.Cluster, server: str) -> list[str]:
 
 
 @pytest.mark.system
+@pytest.mark.alone
 def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_parent(
     cluster: clusters.Cluster,
 ) -> None:
