@@ -8,14 +8,13 @@ import contextlib
 import os
 import pathlib
 import signal
-import time
 import uuid
 from collections.abc import Iterator
 
 import pytest
 
 from tests import conftest
-from tests.support import installation
+from tests.support import conditions, installation
 
 MARK = "TIERCAST_TEST_RUN"
 STOPS_WITHIN_S = 60.0
@@ -48,10 +47,10 @@ def command_line(process: pathlib.Path) -> str:
 
 
 def left_after(seconds: float, *words: bytes) -> dict[int, str]:
-    until = time.monotonic() + seconds
-    while (left := running(*words)) and time.monotonic() < until:
-        time.sleep(0.05)
-    return left
+    with contextlib.suppress(conditions.NotReachedError):
+        conditions.until(lambda: not running(*words), within_s=seconds, pause_s=0.05)
+        return {}
+    return running(*words)
 
 
 @pytest.fixture(scope="module", autouse=True)

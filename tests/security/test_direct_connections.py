@@ -30,10 +30,6 @@ def standby(request, system):
     return system.start_standby() if request.param == "standby" else None
 
 
-def until(condition):
-    conditions.until(condition, "the expected state", within_s=direct_world.WITHIN_S)
-
-
 def request(number, verb, body):
     return frames.Request(number, verb, msgspec.json.encode(body))
 
@@ -169,7 +165,7 @@ def test_a_wait_in_the_queue_of_a_lock_ends_with_its_token(system, end, is_relea
     peer = system.peer(token)
     turn = kv.AwaitTurn(queue="lock/", key="lock/2", revision=revision, wait_s=25.0)
     peer.send(request(1, frames.TURN, turn))
-    until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
+    conditions.until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
     end(system, token)
     if is_released:
         system.request(V.KV_DELETE, kv.Delete(key="lock/1"))
@@ -204,7 +200,7 @@ def test_an_invalid_frame_gets_an_error_and_closes_only_its_connection(system, i
 def test_only_connections_without_a_token_count_against_the_limit_of_the_port(system):
     system.listener._unknown._room = 3
     known = system.peer()
-    until(lambda: system.listener.connections == 0)
+    conditions.until(lambda: system.listener.connections == 0)
     anonymous = [system.peer(None) for _ in range(4)]
     assert anonymous[0].receive() is None
     assert system.listener.unauthenticated_count <= 3
@@ -244,7 +240,7 @@ def test_a_client_that_does_not_read_causes_no_further_work_and_delays_nobody(sy
     greedy.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
     (connection,) = system.direct.sessions
     greedy.send(*(request(number, V.KV_GET, kv.Range(key="large")) for number in range(1, 501)))
-    until(lambda: connection._outgoing.blocked_since is not None)
+    conditions.until(lambda: connection._outgoing.blocked_since is not None)
     assert system.client().get("absent") is None
     assert system.count(V.KV_GET) < outgoing.TURNS
     assert len(connection.calls) <= session.CALLS
@@ -279,12 +275,12 @@ def test_the_streams_of_a_client_that_does_not_read_do_not_each_copy_a_change(sy
     (peer, connection), copies, convert = stalled, [], key_access.to_api_item
     monkeypatch.setattr(key_access, "to_api_item", lambda item, **more: copies.append(1) or convert(item, **more))
     peer.send(*(request(number, frames.STREAM, kv.Watch(key="a")) for number in range(1, 41)))
-    until(lambda: len(connection._windows) == 40)
+    conditions.until(lambda: len(connection._windows) == 40)
     system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**19))
-    until(lambda: len(connection._outgoing._reserving._waiters or ()) + len(copies) >= 39)
+    conditions.until(lambda: len(connection._outgoing._reserving._waiters or ()) + len(copies) >= 39)
     assert len(copies) <= 10
     assert {peer.receive().number for _ in range(40)} == set(range(1, 41))
-    until(lambda: system.direct._responses.held_bytes == 0)
+    conditions.until(lambda: system.direct._responses.held_bytes == 0)
 
 
 def send_suspending_calls(system, peer, verb, body):
@@ -307,7 +303,7 @@ def send_suspending_calls(system, peer, verb, body):
 
     system.direct._backend.respond = respond_later
     peer.send(*(request(number, verb, body) for number in range(1, 41)))
-    until(lambda: len(finished) >= 40)
+    conditions.until(lambda: len(finished) >= 40)
 
 
 @pytest.mark.parametrize("verb", [V.KV_GET, V.KV_WATCH])
@@ -318,7 +314,7 @@ def test_concurrent_reads_stay_within_the_budget_and_are_all_answered(system, st
     send_suspending_calls(system, peer, verb, body)
     assert system.portal.call(connection._transport.get_write_buffer_size) < 5 * 2**20
     assert all(len(peer.receive().body) > 2**19 for _ in range(40))
-    until(lambda: system.direct._responses.held_bytes == 0)
+    conditions.until(lambda: system.direct._responses.held_bytes == 0)
 
 
 def test_a_transaction_whose_response_exceeds_the_budget_reports_an_unknown_outcome(system, stalled):
@@ -333,7 +329,7 @@ def test_a_client_that_does_not_read_is_disconnected_when_another_needs_its_room
     system.direct._responses.port_bytes = 3 * 2**19
     system.request(V.KV_PUT, kv.Put(key="a", value="x" * 2**20))
     peer.send(request(1, V.KV_GET, kv.Range(key="a")))
-    until(lambda: system.direct._responses.held_bytes)
+    conditions.until(lambda: system.direct._responses.held_bytes)
     assert len(system.client().get("a").value) == 2**20
     assert connection.is_closed
 

@@ -15,7 +15,7 @@ from coordinator.store import commands
 from coordinator.support import rate_limit
 from coordinator.trust import certificates
 from tests.contracts import backends
-from tests.support import builders, http2_client, people_world
+from tests.support import builders, conditions, http2_client, people_world
 from tiercast.api import base, kv, people
 from tiercast.common import limits
 
@@ -248,7 +248,7 @@ async def test_a_put_whose_outcome_is_unknown_is_not_repeated(system, monkeypatc
 async def test_a_response_waits_for_the_window_of_the_client(system):
     client = system.client(window_bytes=0)
     number = client.start(put())
-    await client.until(lambda: number in client.headers)
+    await conditions.eventually(lambda: number in client.headers)
     client.grant(number, 100)
     assert ((await client.result(number))[0], system.handled, system.stored().version) == (OK, [], 1)
 
@@ -263,7 +263,7 @@ async def test_a_put_keeps_its_deadline_and_counts_as_a_call_until_it_ends(syste
     assert await client.statuses(get()) == [EXHAUSTED]
     for submit in held:
         submit()
-    await client.until(lambda: not system.port.http2.calls)
+    await conditions.eventually(lambda: not system.port.http2.calls)
     assert (client.status(cancelled), system.stored().version) == (None, 2)
 
 

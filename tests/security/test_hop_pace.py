@@ -11,6 +11,7 @@ from coordinator import names
 from coordinator.hop import credentials, dial, link, serve
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority
+from tests.support import conditions
 from tiercast.common import clock, limits
 
 pytestmark = pytest.mark.anyio
@@ -51,9 +52,7 @@ async def stage() -> AsyncIterator[tuple[Counting, link.Link, link.Link]]:
     server = await serve.serve(ADDRESS, 0, own("parent"), parent)
     good = await dial.dial(ADDRESS, server.port, own("good"), Counting())
     bad = await dial.dial(ADDRESS, server.port, own("bad"), Counting())
-    async with asyncio.timeout(60):
-        while len(parent.frames) < 2:  # noqa: ASYNC110 a count at the other end, which has no event of its own
-            await asyncio.sleep(0.005)
+    await conditions.eventually(lambda: len(parent.frames) >= 2)
     try:
         yield parent, good, bad
     finally:
@@ -85,8 +84,6 @@ async def test_frames_sent_too_fast_are_delayed_and_not_lost() -> None:
         sent = limits.FRAMES_AT_ONCE + 300
         for _ in range(sent):
             bad.send(BEAT)
-        async with asyncio.timeout(60):
-            while max(parent.frames.values()) < sent:  # noqa: ASYNC110 as above
-                await asyncio.sleep(0.005)
+        await conditions.eventually(lambda: max(parent.frames.values()) >= sent)
         assert good.open
         assert bad.open

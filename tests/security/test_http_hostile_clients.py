@@ -279,9 +279,7 @@ async def test_whoever_comes_and_goes_is_not_kept(monkeypatch: pytest.MonkeyPatc
     async with serving() as served:
         for _ in range(5):
             await served.answer(head("GET /livez HTTP/1.1", "Connection: close"))
-        with anyio.fail_after(ENDS_S):
-            while count_live_connections() > 1:  # noqa: ASYNC110 nobody tells; the last one stays until another one comes
-                await anyio.sleep(TICK_S)
+        await conditions.eventually(lambda: count_live_connections() <= 1)
 
 
 async def test_silent_connections_are_evicted_for_clients_of_other_sources(
@@ -337,11 +335,12 @@ async def test_unfinished_handshakes_are_counted_and_evicted(monkeypatch: pytest
 
 async def test_who_reads_nothing_of_a_large_answer_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "WRITE_S", 0.2)
+    monkeypatch.setattr(connections, "REST_S", 3600.0)
     async with serving() as served:
-        served.mic.answers["cfg.status"] = ("", b'"' + b"x" * 8_000_000 + b'"')
+        served.mic.answers["cfg.history"] = ("", b'"' + b"x" * 8_000_000 + b'"')
         with socket.create_connection((ADDRESS, served.port)) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            raw.sendall(head(f"GET {CFG}/status HTTP/1.1", f"Authorization: Bearer {TOKEN}"))
+            raw.sendall(head(f"GET {CFG}/revisions HTTP/1.1", f"Authorization: Bearer {TOKEN}"))
             await conditions.eventually(lambda: served.mic.calls, "the request has arrived")
             await conditions.eventually(lambda: not len(served.clients), "the connection is closed")
 

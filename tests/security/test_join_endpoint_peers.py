@@ -22,6 +22,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages, objects, wire
 from coordinator.trust import authority, join_lines, passphrases, tls
 from nodeagent.main import join_client
+from tests.support import conditions
 from tiercast import errors
 from tiercast.common import clock, limits
 
@@ -269,9 +270,7 @@ def test_no_more_than_so_many_are_inside_at_once_however_many_sources_they_have(
             async with anyio.create_task_group() as tasks:
                 for number in range(enrollment.ROOM):
                     tasks.start_soon(anyio.to_thread.run_sync, come, f"127.0.91.{number + 1}")
-                with anyio.fail_after(CLOSED_S):
-                    while len(stage.requests) < enrollment.ROOM:  # noqa: ASYNC110 they come in other threads
-                        await anyio.sleep(0.01)
+                await conditions.eventually(lambda: len(stage.requests) >= enrollment.ROOM)
                 await anyio.to_thread.run_sync(come, "127.0.91.99")
                 assert codes == [requests.BUSY]
                 stage.wait.set()
@@ -309,9 +308,7 @@ def test_a_listener_that_stops_does_not_wait_for_whoever_waits_for_mic() -> None
             async with listening_stage() as stage:
                 stage.wait = anyio.Event()
                 tasks.start_soon(anyio.to_thread.run_sync, come, stage)
-                with anyio.fail_after(CLOSED_S):
-                    while not stage.requests:  # noqa: ASYNC110 it comes in another thread
-                        await anyio.sleep(0.01)
+                await conditions.eventually(lambda: stage.requests)
                 begun = anyio.current_time()
             assert anyio.current_time() - begun < CLOSED_S
         assert len(received) == 1

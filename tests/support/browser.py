@@ -13,7 +13,7 @@ from playwright.async_api import async_playwright, expect
 from coordinator import names
 from coordinator.api.http import server
 from coordinator.host import metrics
-from tests.support import fake_mic
+from tests.support import conditions, fake_mic
 from tiercast.api import base, routes, views
 from tiercast.common import clock
 
@@ -60,8 +60,9 @@ class Mic(fake_mic.FakeUpstream):
         if not request.after:
             return "", msgspec.json.encode(views.EventsView("1.0", False, (), self.answers[base.Verb.STATUS]))
         with anyio.move_on_after(request.wait_s):
-            while not self.events and not isinstance(self.answers[verb], base.Problem):  # noqa: ASYNC110 tests change both
-                await anyio.sleep(0.02)
+            await conditions.eventually(
+                lambda: self.events or isinstance(self.answers[verb], base.Problem), pause_s=0.02
+            )
         events, self.events = tuple(self.events), []
         return "", msgspec.json.encode(views.EventsView(events[-1].id if events else request.after, False, events))
 
@@ -90,12 +91,8 @@ class Browser:
 
     async def sent(self, verb):
         """The body of the first request of that verb, once the page has sent it."""
-        with anyio.fail_after(WITHIN_S):
-            while True:
-                for at, call in enumerate(self.mic.calls):
-                    if call[0] == verb:
-                        return self.mic.body(at)
-                await anyio.sleep(0.02)
+        await conditions.eventually(lambda: any(call[0] == verb for call in self.mic.calls), verb, pause_s=0.02)
+        return self.mic.body([call[0] for call in self.mic.calls].index(verb))
 
     async def go(self, where):
         await self.page.goto(f"{self.place}/#/{where}")

@@ -10,7 +10,7 @@ import pathlib
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
+from typing import Any, TypeVar
 
 EFFECT_S = 60.0
 POLL_S = 0.001
@@ -30,7 +30,7 @@ class NotReachedError(AssertionError):
 
 def until(
     condition: Callable[[], _Result],
-    what: Description,
+    what: Description = "",
     within_s: float = EFFECT_S,
     *,
     pause_s: float = 0.1,
@@ -47,7 +47,7 @@ def until(
         except ignoring as error:
             last = error
         if time.monotonic() > deadline:
-            raise NotReachedError(what, within_s, last)
+            raise NotReachedError(what or repr(condition), within_s, last)
         time.sleep(pause_s)
 
 
@@ -57,13 +57,19 @@ async def eventually(
     within_s: float = EFFECT_S,
     *,
     pause_s: float = 0.005,
-) -> None:
-    """Wait in an event loop until `condition` is true, or raise `NotReachedError`. `condition` may be asynchronous."""
+    ignoring: tuple[type[Exception], ...] = (),
+) -> Any:
+    """Like `until`, but wait in an event loop. `condition` may be asynchronous."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + within_s
-    while not (await result if inspect.iscoroutine(result := condition()) else result):
+    deadline, last = loop.time() + within_s, None
+    while True:
+        try:
+            if result := (await value if inspect.iscoroutine(value := condition()) else value):
+                return result
+        except ignoring as error:
+            last = error
         if loop.time() > deadline:
-            raise NotReachedError(what or repr(condition), within_s)
+            raise NotReachedError(what or repr(condition), within_s, last)
         await asyncio.sleep(pause_s)
 
 

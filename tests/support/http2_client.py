@@ -11,7 +11,6 @@ from google.protobuf import wrappers_pb2
 
 from coordinator.api.etcd import grpc_server, health, http2, http2_server, json_gateway, listener
 from coordinator.api.etcd.http2 import encode_frame
-from tests.support import conditions
 from tiercast import errors
 
 TOKEN = "right"
@@ -120,9 +119,6 @@ class Client(asyncio.Transport):
 
     def status(self, number):
         return self.headers.get(number, {}).get("grpc-status")
-
-    async def until(self, holds):
-        await conditions.eventually(holds, pause_s=0.001)
 
     # The transport.
 

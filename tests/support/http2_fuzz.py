@@ -11,7 +11,7 @@ import struct
 
 from coordinator.api.etcd import http2
 from coordinator.api.etcd.http2 import encode_frame
-from tests.support import http2_client
+from tests.support import conditions, http2_client
 
 PATHS = ("/t/Read", "/t/Write", "/t/Stream", "/t/Hang", "/t/None", "/grpc.health.v1.Health/Watch")
 SIZES = (0, 1, 100, 4091, 4097, 16_375, 16_385, 65_535, 200_000)
@@ -88,7 +88,7 @@ class Conversation:
         client.empty_socket()
         for number in (0, *self.expected):
             client.grant(number, 2**30)
-        await client.until(lambda: self.expected.keys() <= client.ended)
+        await conditions.eventually(lambda: self.expected.keys() <= client.ended, pause_s=0.001)
         for number, size in self.expected.items():
             data = client.data[number]
             assert (client.status(number), int.from_bytes(data[1:5])) == ("0", len(data) - 5)
@@ -118,7 +118,7 @@ async def play(seed, conversations):
             assert "2" not in map(client.status, client.headers), "a handler has crashed"
             endings["valid" if not damage else "survived" if client.goaway is None else client.goaway.name] += 1
             client.close()
-            await client.until(lambda: not port.http2.calls and not port.http2.connections)
+            await conditions.eventually(lambda: not port.http2.calls and not port.http2.connections, pause_s=0.001)
             assert (
                 port.http2.requests.held_bytes,
                 port.http2.responses.held_bytes,

@@ -345,9 +345,7 @@ class Waiting:
         return "", msgspec.json.encode(fake_mic.rollout())
 
     async def until(self, count: int) -> None:
-        with anyio.fail_after(30):
-            while self.in_flight != count:
-                await anyio.sleep(0.01)
+        await conditions.eventually(lambda: self.in_flight == count)
 
 
 async def get_status(client: aiohttp.ClientSession, path: str, statuses: list[int]) -> None:

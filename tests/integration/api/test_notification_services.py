@@ -20,6 +20,7 @@ from coordinator.config import receivers
 from coordinator.mic.external import connections
 from coordinator.mic.problems import deferrals, mailing, notifying, outbox
 from coordinator.propagation.protocol import messages
+from tests.support import conditions
 from tests.unit.coordinator.mic.test_mic_notifications import (
     crash,
     fail_over,
@@ -295,12 +296,12 @@ def alertmanager(folder, address="127.0.0.1:0"):
         subprocess.Popen(["prometheus-alertmanager", *words, "--cluster.listen-address="], stderr=output) as process,
     ):
         try:
-            deadline = time.monotonic() + 60
-            while not (found := re.search(r'msg="Listening on" address=(\S+)', log.read_text())):
+
+            def find_address():
                 assert process.poll() is None, log.read_text()
-                assert time.monotonic() < deadline, log.read_text()
-                time.sleep(0.02)
-            yield found[1]
+                return re.search(r'msg="Listening on" address=(\S+)', log.read_text())
+
+            yield conditions.until(find_address, log.read_text, pause_s=0.02)[1]
         finally:
             process.terminate()
 

@@ -4,7 +4,6 @@ import asyncio
 import pathlib
 import signal
 import subprocess
-import time
 
 import msgspec
 import pytest
@@ -15,7 +14,7 @@ from bench.chain import branch_memory, table
 from bench.peers import systems
 from bench.propagation import cpu_load, program, run, running_system, workload
 from bench.propagation.report import results
-from tests.support import installation, release_builds
+from tests.support import conditions, installation, release_builds
 from tiercast import errors
 
 COMMAND = "import sys; from bench.commands import bench; sys.exit(bench(standalone_mode=False))"
@@ -185,11 +184,8 @@ def test_an_interrupted_run_leaves_no_process_and_no_file(
     started = subprocess.Popen(
         argv("--dir", str(tmp_path), "--peers", "none"), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
     )
-    deadline = time.monotonic() + 60
-    while not left(tmp_path):
-        assert time.monotonic() < deadline
-        assert started.poll() is None
-        time.sleep(0.01)
+    conditions.until(lambda: left(tmp_path) or started.poll() is not None, "the benchmark has started", pause_s=0.01)
+    assert started.poll() is None
     started.send_signal(signal_number)
     _, text = started.communicate(timeout=120)
     assert started.returncode == 130, text.decode()

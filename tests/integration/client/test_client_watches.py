@@ -38,7 +38,7 @@ def system(shared_system, monkeypatch):
     monkeypatch.setattr(direct, "STREAM_WAIT_S", WITHIN_S)
     yield shared_system
     shared_system.cleanups.close()
-    until(lambda: not count_watches(shared_system))
+    conditions.until(lambda: not count_watches(shared_system))
 
 
 @pytest.fixture
@@ -50,10 +50,6 @@ def read():
             return await anext(watch, None)
 
         yield lambda watch: next(watch, None) if isinstance(watch, tiercast.Watch) else runner.run(read_next(watch))
-
-
-def until(condition):
-    conditions.until(condition, "the expected state", within_s=WITHIN_S)
 
 
 def count_watches(system):
@@ -69,7 +65,7 @@ def close_while_reading(read, watch, is_waiting, closed):
 
     def close():
         try:
-            until(is_waiting)
+            conditions.until(is_waiting)
         finally:
             closed.close()
 
@@ -101,7 +97,7 @@ def test_another_thread_ends_a_waiting_watch(system, read, path, is_asyncio, clo
     watch, other = client.watch("quiet"), system.client().watch("quiet")
     assert read(watch).reset
     close_while_reading(read, watch, lambda: count_watches(system), watch if closed == "watch" else client)
-    until(lambda: not count_watches(system))
+    conditions.until(lambda: not count_watches(system))
     assert read(other).reset
     assert read(client.watch("quiet")).reset
 
@@ -141,7 +137,7 @@ def test_a_watch_is_still_a_generator(system):
         watch.throw(KeyError())
     assert list(watch) == []
     assert next(client.watch("kept", revision=client.put("kept", "2"))).events
-    until(lambda: not count_watches(system))  # dropping a watch ends it
+    conditions.until(lambda: not count_watches(system))  # dropping a watch ends it
 
 
 def test_an_asyncio_watch_is_still_a_generator_and_another_task_can_end_it(system):

@@ -42,10 +42,6 @@ def system(tmp_path, monkeypatch, request):
         yield running
 
 
-def until(condition):
-    conditions.until(condition, "the expected state", within_s=WITHIN_S)
-
-
 def waits(system):
     return sum(len(session.waits) for session in list(system.direct.sessions))
 
@@ -75,7 +71,7 @@ def test_keys_leases_watches_and_locks_need_no_https_request(system):
     assert set(system.https_verbs) == {"kv.endpoints"}
     assert len(system.direct.sessions) == 1
     watch.close()
-    until(lambda: not waits(system))
+    conditions.until(lambda: not waits(system))
 
 
 @on_both_stores
@@ -142,7 +138,7 @@ def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
     assert [event.item.value for event in next(watch).events] == ["1"]
     system.portal.call(system.listen)
     before = system.count("kv.get")
-    until(lambda: client.get("a") and system.count("kv.get") > before)
+    conditions.until(lambda: client.get("a") and system.count("kv.get") > before)
     writer.put("a", "2")
     assert [event.item.value for event in next(watch).events] == ["2"]
     assert waits(system) == 1
@@ -170,7 +166,7 @@ def test_calls_complete_while_the_attempt_to_connect_hangs(system, monkeypatch):
         for number in range(20):
             client.put("a", str(number))
         assert system.https_verbs.count("kv.txn") == 20
-    until(lambda: "tiercast connect" not in [thread.name for thread in threading.enumerate()])
+    conditions.until(lambda: "tiercast connect" not in [thread.name for thread in threading.enumerate()])
 
 
 def test_a_client_with_a_proxy_opens_no_direct_connection(system, monkeypatch):
@@ -237,8 +233,8 @@ def test_waiters_get_a_lock_in_order_on_either_path_and_keep_their_position_afte
     with concurrent.futures.ThreadPoolExecutor(3) as threads, holder.lock("lock"):
         for count, path in enumerate(("direct", "https", "direct")):
             threads.submit(work, system.client(path=path), count)
-            until(lambda count=count: len(holder.get_prefix("lock/")) == count + 2)
-        until(lambda: waits(system) == 2)
+            conditions.until(lambda count=count: len(holder.get_prefix("lock/")) == count + 2)
+        conditions.until(lambda: waits(system) == 2)
         system.portal.call(drop_connections, system)
     assert order == [0, 1, 2]
     assert holder.get_prefix("lock/") == ()
@@ -250,7 +246,7 @@ def test_a_waiter_whose_key_was_deleted_keeps_waiting_and_does_not_get_the_lock(
     turn = kv.AwaitTurn(queue="lock/", key="lock/2", revision=client.put("lock/2", ""), wait_s=25)
     client.delete("lock/2")
     peer.send(frames.Request(1, frames.TURN, msgspec.json.encode(turn)))
-    until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
+    conditions.until(lambda: system.mic.ctx.kv.ceilings.watches.by_account)
     client.delete("lock/1")
     assert msgspec.json.decode(peer.receive().body) == {"first": False}
 
@@ -266,7 +262,7 @@ def test_a_cancelled_wait_for_a_lock_leaves_the_queue(system):
 
     with client.lock("lock"):
         asyncio.run(wait_and_cancel())
-        until(lambda: not waits(system))
+        conditions.until(lambda: not waits(system))
         assert len(client.get_prefix("lock/")) == 1
 
 
@@ -295,7 +291,7 @@ def test_a_signal_handler_can_use_the_client_that_it_has_interrupted(system):
     previous = signal.signal(signal.SIGUSR1, lambda *_: client.put("a", "from the handler"))
 
     def interrupt():
-        until(lambda: waits(system) == 1)
+        conditions.until(lambda: waits(system) == 1)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
     try:
@@ -395,7 +391,7 @@ def test_a_watch_has_every_change_once_while_it_moves_between_coordinators(syste
             assert received == expected
             return waits(coordinator)
 
-        until(is_served)
+        conditions.until(is_served)
 
     follow_until_served_by(standby)
     standby.backend.is_serving = False
@@ -482,7 +478,7 @@ def test_a_watch_resumes_although_the_stream_of_its_broken_connection_still_coun
     with concurrent.futures.ThreadPoolExecutor(1) as threads:
         resumed = threads.submit(next, watch)
         try:
-            until(lambda: resumed.done() or system.service.requests[frames.STREAM, "no_space"])
+            conditions.until(lambda: resumed.done() or system.service.requests[frames.STREAM, "no_space"])
         finally:
             system.portal.call(broken._transport.abort)
             client.put("a", "1")
@@ -499,7 +495,7 @@ def test_a_client_stays_on_https_after_its_connections_have_repeatedly_fallen_si
     client = system.client()
     channel = client._api.channel
     for _ in range(2):
-        until(lambda: runtimes.run(channel.connection(runtimes.BLOCKING, WITHIN_S)))
+        conditions.until(lambda: runtimes.run(channel.connection(runtimes.BLOCKING, WITHIN_S)))
         for session in list(system.direct.sessions):
             session.data_received = lambda _data: None
         client.put("a", "1")

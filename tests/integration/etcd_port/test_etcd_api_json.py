@@ -20,6 +20,7 @@ from bench import ports
 from bench.store import etcd
 from coordinator.api.etcd import json_gateway, listener, not_served
 from tests.integration.etcd_port import test_etcd_api as shops
+from tests.support import conditions
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
@@ -93,9 +94,7 @@ async def real_etcd(directory: pathlib.Path) -> AsyncIterator[aiohttp.ClientSess
     process = await anyio.open_process(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         async with aiohttp.ClientSession(f"http://127.0.0.1:{client}") as session:
-            with anyio.fail_after(shops.WAIT_S):
-                while not await serves(session):
-                    await anyio.sleep(0.02)
+            await conditions.eventually(lambda: serves(session), "etcd serves requests", pause_s=0.02)
             yield session
     finally:
         process.kill()
@@ -140,8 +139,7 @@ async def test_a_watch_goes_on_after_the_last_request_and_ends_with_its_client(
                 await shop.good("del", "w/a")
                 second = json.loads(await stream.content.readline())["result"]["events"]
                 assert watching(shop) == 1
-            while watching(shop):
-                await anyio.sleep(0.01)
+            await conditions.eventually(lambda: not watching(shop))
         assert [one["kv"]["key"] for one in (*first, *second)] == [b("w/a"), b("w/a")]
         assert [one.get("type") for one in (*first, *second)] == [None, "DELETE"]
 

@@ -18,6 +18,7 @@ from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 from bench import ports
 from coordinator.api.etcd import budgets
 from tests.security import test_etcd_hostile_peers as hostile_peers
+from tests.support import conditions
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -106,8 +107,7 @@ async def test_a_lease_is_renewed_during_a_large_read_on_a_slow_line(tmp_path):
             lease = await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=10), metadata=token)
             read = keys.Range(rpc_pb2.RangeRequest(key=b"data/", range_end=b"data0"), metadata=token)
             with anyio.fail_after(hostile_peers.ENDS_S):
-                while sum(passed) < 30_000:
-                    await anyio.sleep(0.01)
+                await conditions.eventually(lambda: sum(passed) >= 30_000)
                 renewals = leases.LeaseKeepAlive([rpc_pb2.LeaseKeepAliveRequest(ID=lease.ID)], metadata=token)
                 assert [renewal.TTL async for renewal in renewals] == [10]
             assert read.cancel(), "the renewal has overtaken the read"
@@ -171,7 +171,6 @@ async def test_json_responses_over_http1_take_turns_at_the_budget_of_the_port(tm
             budget = served.listener.http2.responses
             (slow_reader := budgets.MessageReservation(budgets.ConnectionShare(budget))).set(2**20)
             reads = asyncio.gather(*(post("range") for _ in range(3)))
-            while len(budget.waiting) < 3:
-                await anyio.sleep(0.01)
+            await conditions.eventually(lambda: len(budget.waiting) >= 3)
             slow_reader.set(0)
             assert [response["kvs"][0]["value"] for response in await reads] == [value] * 3

@@ -8,7 +8,7 @@ from bench import ports
 from coordinator import names
 from coordinator.runtime.roles import etcd_relay
 from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import mic_world
+from tests.support import conditions, mic_world
 from tiercast import errors
 from tiercast.common import endpoints
 
@@ -23,12 +23,7 @@ async def echo(stream: anyio.abc.SocketStream) -> None:
 
 
 async def connected(port: int) -> anyio.abc.SocketStream:
-    with anyio.fail_after(mic_world.DEADLINE_S):
-        while True:
-            try:
-                return await anyio.connect_tcp(HOST, port)
-            except OSError:
-                await anyio.sleep(0.01)
+    return await conditions.eventually(lambda: anyio.connect_tcp(HOST, port), ignoring=(OSError,))
 
 
 async def test_bytes_flow_in_both_directions_until_either_end_closes() -> None:

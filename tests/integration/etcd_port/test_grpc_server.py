@@ -16,6 +16,7 @@ from coordinator.hop import handshake_queue
 from coordinator.store.backends import memory
 from coordinator.support import tcp
 from tests.security import test_etcd_hostile_peers as hostile_peers
+from tests.support import conditions
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -80,8 +81,11 @@ async def test_a_cancelled_watch_frees_its_place_for_another_call(tmp_path, monk
         request = rpc_pb2.RangeRequest(key=b"a")
         assert await status_of(keys.Range(request, metadata=token)) is CODE.RESOURCE_EXHAUSTED
         watch.cancel()
-        while await keys.Range(request, metadata=token).code() is not CODE.OK:
-            await anyio.sleep(0.01)
+
+        async def is_served():
+            return await keys.Range(request, metadata=token).code() is CODE.OK
+
+        await conditions.eventually(is_served)
 
 
 async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):

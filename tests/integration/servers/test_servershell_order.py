@@ -13,6 +13,7 @@ from nodeagent.main import run_server
 from nodeagent.servershell import events, shell
 from nodeagent.supervision import orphans
 from tests.integration.servers import test_servershell
+from tests.support import conditions
 from tiercast.common import clock, settings
 
 pytestmark = pytest.mark.integration
@@ -73,9 +74,7 @@ def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event
                 await anyio.sleep(0.01)
                 gaps.append(system.monotonic() - before)
             released.set()
-            with anyio.fail_after(PATIENCE_S):
-                while not (layout.nodes / NODE / shell.PROCESS_FILE).exists():
-                    await anyio.sleep(0.01)
+            await conditions.eventually((layout.nodes / NODE / shell.PROCESS_FILE).exists)
             one._tasks.cancel_scope.cancel()
         await one.driver.close("the test ends")
 

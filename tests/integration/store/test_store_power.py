@@ -100,14 +100,8 @@ async def test_full_disk_rejects_writes_and_the_store_recovers_automatically(
         await store.commit(big)
     assert await store.get(b"/0") is None
     ballast.unlink()
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            assert (await store.commit(big)).succeeded
-            break
-        except errors.NoSpaceError:
-            assert time.monotonic() < deadline
-            await asyncio.sleep(0.05)
+    result = await conditions.eventually(lambda: store.commit(big), pause_s=0.05, ignoring=(errors.NoSpaceError,))
+    assert result.succeeded
     await store.close()
     async with await store_writer.opened(disk.path / "store", create=False) as again:
         assert (await again.status()).revision == 1

@@ -4,7 +4,7 @@ import anyio
 import pytest
 
 from coordinator.api.etcd import http2, http2_server
-from tests.support import http2_client, http2_fuzz
+from tests.support import conditions, http2_client, http2_fuzz
 from tests.support.http2_client import message, settle
 from tiercast.common import limits
 
@@ -39,7 +39,7 @@ async def test_requests_are_read_while_the_socket_is_full_and_a_small_response_g
     assert (port.handled, client.is_read) == (3, True)
     client.order.clear()
     client.empty_socket()
-    await client.until(lambda: client.ended >= set(large))
+    await conditions.eventually(lambda: client.ended >= set(large))
     assert client.order[:7] == [small, *large * 3]
 
 
@@ -61,7 +61,7 @@ async def test_unread_responses_stay_within_the_budget_and_all_arrive_later(port
     assert MIB < port.http2.responses.held_bytes <= 2 * MIB
     for number in (0, *calls):
         client.grant(number, WIDE)
-    await client.until(lambda: client.ended == set(calls))
+    await conditions.eventually(lambda: client.ended == set(calls))
     assert {(client.status(number), len(client.data[number]) // 1024) for number in calls} == {(OK, 512)}
 
 
@@ -80,20 +80,20 @@ async def test_slow_readers_leave_room_for_other_clients_and_are_ended_first(por
     await settle()
     other = http2_client.Client(port, WIDE)
     number = other.open("/t/Read", message(2 * MIB))
-    await other.until(lambda: other.status(number) == OK)
+    await conditions.eventually(lambda: other.status(number) == OK)
     assert not slow[0].resets
     monkeypatch.setattr(limits, "KV_ETCD_CONTENDED_S", 0.0)
-    await other.until(lambda: slow[0].resets)
+    await conditions.eventually(lambda: slow[0].resets)
 
 
 async def test_a_response_that_is_not_read_is_ended_but_a_watch_has_more_time(port, monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_STALL_S", 0.01)
     client = http2_client.Client(port)
     stream, read = (client.open(method, message(MIB // 2)) for method in ("/t/Stream", "/t/Read"))
-    await client.until(lambda: client.resets)
+    await conditions.eventually(lambda: client.resets)
     assert client.resets == {read: http2.Code.INTERNAL_ERROR}
     monkeypatch.setattr(limits, "KV_ETCD_WATCH_STALL_S", 0.01)
-    await client.until(lambda: stream in client.resets and not port.http2.calls)
+    await conditions.eventually(lambda: stream in client.resets and not port.http2.calls)
 
 
 async def test_a_request_that_does_not_arrive_is_ended_but_an_idle_stream_is_not(port, monkeypatch):
@@ -101,7 +101,7 @@ async def test_a_request_that_does_not_arrive_is_ended_but_an_idle_stream_is_not
     client = http2_client.Client(port)
     idle = client.open("/t/Stream")
     calls = client.open("/t/Write"), client.open("/t/Stream", message(1)[:-1], last=False)
-    await client.until(lambda: client.ended >= set(calls))
+    await conditions.eventually(lambda: client.ended >= set(calls))
     assert [client.status(number) for number in (idle, *calls)] == [None, UNAVAILABLE, UNAVAILABLE]
 
 
@@ -124,14 +124,14 @@ async def test_a_request_above_the_budget_is_rejected_instead_of_waiting(port):
 async def test_a_call_ends_at_its_deadline(port, method, header, status):
     client = http2_client.Client(port)
     number = client.open(f"/t/{method}", message(1), grpc_timeout=header)
-    await client.until(lambda: number in client.ended)
+    await conditions.eventually(lambda: number in client.ended)
     assert (client.status(number), port.handled) == (status, status == OK)
 
 
 async def test_a_deadline_in_the_middle_of_a_response_resets_the_stream(port):
     client = http2_client.Client(port)
     number = client.open("/t/Read", message(MIB), grpc_timeout="5m")
-    await client.until(lambda: client.resets)
+    await conditions.eventually(lambda: client.resets)
     assert client.resets == {number: http2.Code.CANCEL}
 
 
@@ -155,7 +155,7 @@ async def test_no_connection_uses_up_the_calls_of_the_port(port, monkeypatch):
     assert list(greedy[0].resets.values()) == [http2.Code.REFUSED_STREAM]
     other = http2_client.Client(port)
     number = other.open("/t/Write", message(1))
-    await other.until(lambda: other.status(number) == OK)
+    await conditions.eventually(lambda: other.status(number) == OK)
 
 
 async def test_the_health_service_knows_only_the_whole_port(port):

@@ -9,6 +9,7 @@ import anyio.abc
 import pytest
 
 from coordinator.host import lock, unix_socket
+from tests.support import conditions
 
 pytestmark = pytest.mark.anyio
 
@@ -20,12 +21,7 @@ async def echo(stream: anyio.abc.SocketStream) -> None:
 
 
 async def connected(path: str) -> anyio.abc.SocketStream:
-    with anyio.fail_after(15):
-        while True:
-            try:
-                return await anyio.connect_unix(path)
-            except OSError:
-                await anyio.sleep(0.01)
+    return await conditions.eventually(lambda: anyio.connect_unix(path), ignoring=(OSError,))
 
 
 async def test_it_comes_back_with_its_folder_and_open_connections_go_on(tmp_path: pathlib.Path) -> None:

@@ -102,8 +102,7 @@ ASK = control_socket.ControlRequest("rollback", back=base.Rollback())
 
 
 async def send_request(path: str, ask: control_socket.ControlRequest) -> control_socket.ControlResponse | None:
-    while not conditions.listens(path):  # noqa: ASYNC110 the kernel tells nobody
-        await anyio.sleep(0.005)
+    await conditions.eventually(lambda: conditions.listens(path))
     return await anyio.to_thread.run_sync(control_socket.send_request, path, ask)
 
 

@@ -17,7 +17,7 @@ from coordinator.store.backends.raft import (
     transport,
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
-from tests.support import store_disk, store_writer
+from tests.support import conditions, store_disk, store_writer
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -125,9 +125,7 @@ async def test_a_proposal_that_a_snapshot_covers_gets_an_unknown_outcome() -> No
     following.receive(messages.ForwardResponse(request.ticket, log.Position(5, 1)))
     following.receive(messages.InstallSnapshot(1, log.Position(9, 1), 0, a_snapshot(9), last=True))
     await following.expect_unknown_outcome(waiting)
-    async with asyncio.timeout(50):
-        while following.member.applied_index < 9:  # noqa: ASYNC110 as below
-            await asyncio.sleep(0.005)
+    await conditions.eventually(lambda: following.member.applied_index >= 9)
     await following.close()
 
 
@@ -141,16 +139,12 @@ async def test_snapshot_that_does_not_fit_on_the_disk_stops_no_member_and_is_res
     following.links.sent.clear()
     following.disk.full = True
     following.receive(messages.InstallSnapshot(1, end, half, data[half:], last=True))
-    async with asyncio.timeout(50):
-        while any(name.startswith("incoming") for name in following.disk.names()):  # noqa: ASYNC110 as below
-            await asyncio.sleep(0.005)
+    await conditions.eventually(lambda: not any(name.startswith("incoming") for name in following.disk.names()))
     following.disk.full = False
     following.receive(messages.InstallSnapshot(1, end, half, data[half:], last=True))
     assert await following.next_sent(messages.InstallResponse) == messages.InstallResponse(1, end, 0)
     following.receive(messages.InstallSnapshot(1, end, 0, data, last=True))
-    async with asyncio.timeout(50):
-        while following.member.applied_index < 9:  # noqa: ASYNC110 a member tells nobody
-            await asyncio.sleep(0.005)
+    await conditions.eventually(lambda: following.member.applied_index >= 9)
     answers = [frame for _to, frame in following.links.sent if isinstance(frame, messages.InstallResponse)]
     assert len(answers) == 1, "a leader that is told of no room sends it all again at once"
     assert following.stops == []

@@ -12,6 +12,7 @@ from coordinator import effects, names
 from coordinator.propagation.protocol import orders
 from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import machine
+from tests.support import conditions
 from tiercast import errors
 from tiercast.common import settings
 
@@ -70,9 +71,7 @@ async def test_copy_resumes_after_a_machine_crash_without_a_coordinator(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(copies.supervise)
         launcher.running.clear()
-        with anyio.fail_after(20):
-            while not launcher.running:  # noqa: ASYNC110 a list sends no event
-                await anyio.sleep(0.001)
+        await conditions.eventually(lambda: launcher.running)
         tasks.cancel_scope.cancel()
     has_mic[0] = True
     launcher.running.clear()

@@ -8,6 +8,7 @@ import pytest
 from coordinator import names, role
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, host
+from tests.support import conditions
 from tiercast.common import clock
 
 pytestmark = pytest.mark.anyio
@@ -55,13 +56,10 @@ async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_ste
         tasks.start_soon(one.run)
         one.configure(role.View(names.Version(1, 1), names.Digest("0" * 64), b"{}"), [wanted])
         with anyio.fail_after(PATIENCE_S):
-            while not received or received[-1].level is not messages.Level.READY:  # noqa: ASYNC110 a list sends no event
-                await anyio.sleep(0.001)
+            await conditions.eventually(lambda: received and received[-1].level is messages.Level.READY)
             before, checks = len(steps), quiet.checks
-            while quiet.checks < checks + 5:  # noqa: ASYNC110 as above
-                await anyio.sleep(0.001)
+            await conditions.eventually(lambda: quiet.checks >= checks + 5)
             assert len(steps) == before
             quiet.health = role.Health.FAILED
-            while received[-1].outcome is not messages.Outcome.FAILED:  # noqa: ASYNC110 as above
-                await anyio.sleep(0.001)
+            await conditions.eventually(lambda: received[-1].outcome is messages.Outcome.FAILED)
         await one.stop()

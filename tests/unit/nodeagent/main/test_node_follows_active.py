@@ -13,7 +13,7 @@ from nodeagent.basedrole import events
 from nodeagent.main import node
 from nodeagent.supervision import active_state, spec
 from tests.security import cluster
-from tests.support import builders
+from tests.support import builders, conditions
 from tests.unit.coordinator.config.test_active_references import SECOND, document
 
 pytestmark = pytest.mark.anyio
@@ -77,9 +77,7 @@ class Stand:
             yield from (role.params["command"][1] for role in event.roles if role.name == "app1")
 
     async def until_last(self, uses: str) -> None:
-        with anyio.fail_after(PATIENCE_S):
-            while list(self.used())[-1] != uses:  # noqa: ASYNC110 a queue sends no event
-                await anyio.sleep(0.001)
+        await conditions.eventually(lambda: list(self.used())[-1] == uses)
 
 
 @pytest.mark.usefixtures("polls_immediately")

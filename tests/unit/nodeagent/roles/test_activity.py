@@ -8,6 +8,7 @@ import math
 import os
 import pathlib
 import types
+from collections.abc import Callable
 from typing import Any
 
 import anyio
@@ -21,6 +22,7 @@ from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured, data_watch, mode_tracker
 from nodeagent.supervision import active_state, data_files, instance_data, memory_directory
 from nodeagent.supervision.active_state import Mode, ModeGrant
+from tests.support import conditions
 
 pytestmark = pytest.mark.anyio
 PARAMS = process_params.ProcessParams(
@@ -104,14 +106,15 @@ class World:
     def decide(self, grant: ModeGrant) -> None:
         active_state.write_grant(self.node, "redis1", grant)
 
-    async def until(self, mode: Mode) -> active_state.State:
-        with anyio.fail_after(20):
-            while True:
-                found = self.node / active_state.FOLDER / "redis1.state"
-                state = next(active_state.states(self.node.parent, "redis1"), None) if found.exists() else None
-                if state is not None and state.mode is mode:
-                    return state
-                await anyio.sleep(0.001)
+    async def reaches(
+        self, mode: Mode, holds: Callable[[active_state.State], object] = lambda _state: True
+    ) -> active_state.State:
+        def find() -> active_state.State | None:
+            file = self.node / active_state.FOLDER / "redis1.state"
+            state = next(active_state.states(self.node.parent, "redis1"), None) if file.exists() else None
+            return state if state is not None and state.mode is mode and holds(state) else None
+
+        return await conditions.eventually(find, f"the instance is {mode}", pause_s=0.001)
 
 
 @pytest.fixture
@@ -138,10 +141,8 @@ async def test_a_standby_whose_synced_does_not_say_yes_does_not_count_as_synced(
     world.decide(STANDBY)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.STANDBY)
-        with anyio.fail_after(20):
-            while not (state := await world.until(Mode.STANDBY)).detail:  # noqa: ASYNC110 a file sends no event
-                await anyio.sleep(0.001)
+        await world.reaches(Mode.STANDBY)
+        state = await world.reaches(Mode.STANDBY, lambda state: state.detail)
         tasks.cancel_scope.cancel()
     assert state.detail.startswith(detail)
     assert len(state.detail) <= 200
@@ -153,9 +154,9 @@ async def test_a_synced_command_that_hangs_delays_no_decision(world: World) -> N
     world.decide(STANDBY)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.STANDBY)
+        await world.reaches(Mode.STANDBY)
         world.decide(ACTIVE)
-        await world.until(Mode.ACTIVE)
+        await world.reaches(Mode.ACTIVE)
         tasks.cancel_scope.cancel()
 
 
@@ -174,10 +175,10 @@ async def test_promote_is_tried_again_and_in_the_end_the_program_starts_as_the_a
     world.decide(STANDBY)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.STANDBY)
+        await world.reaches(Mode.STANDBY)
         world.acts.clear()
         world.decide(ACTIVE)
-        await world.until(Mode.ACTIVE)
+        await world.reaches(Mode.ACTIVE)
         tasks.cancel_scope.cancel()
     assert world.acts == acts
     assert world.activity.problem == ""
@@ -192,10 +193,10 @@ async def test_an_active_program_has_no_more_time_to_end_than_its_lease_has_left
     world.decide(ModeGrant(Mode.ACTIVE, "", began + 30.0, procfs.boot_id()))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.ACTIVE)
+        await world.reaches(Mode.ACTIVE)
         assert world.deadlines[-1] == began + 30.0
         monkeypatch.setattr(active_state, "now_s", lambda: began + 19.0 + late_s)
-        await world.until(Mode.STOPPED)
+        await world.reaches(Mode.STOPPED)
         tasks.cancel_scope.cancel()
     assert ("kill" in world.acts) == is_killed
 
@@ -216,11 +217,9 @@ async def test_a_handover_reports_how_the_program_stopped_and_its_position(
     world.decide(ACTIVE)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.ACTIVE)
+        await world.reaches(Mode.ACTIVE)
         world.decide(ModeGrant(Mode.STOPPED, fence=7, handover=True))
-        with anyio.fail_after(20):
-            while (state := await world.until(Mode.STOPPED)).position == -1 and not state.detail:  # noqa: ASYNC110 a file sends no event
-                await anyio.sleep(0.001)
+        state = await world.reaches(Mode.STOPPED, lambda state: state.position != -1 or state.detail)
         tasks.cancel_scope.cancel()
     assert (state.stop_problem, state.position) == (problem, position)
     assert ("stop", 10.0 + mode_tracker.HANDOVER_GRACE_S) in world.acts
@@ -257,11 +256,9 @@ async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        await world.until(Mode.ACTIVE)
+        await world.reaches(Mode.ACTIVE)
         monkeypatch.setattr(active_state, "read_grant", unreadable)
-        with anyio.fail_after(20):
-            while len(tries) < 5:  # noqa: ASYNC110 a list sends no event
-                await anyio.sleep(0.001)
+        await conditions.eventually(lambda: len(tries) >= 5)
         tasks.cancel_scope.cancel()
     assert world.activity.current_mode == mode_tracker.ACTIVE
     assert world.acts[-1] == "run"
@@ -320,9 +317,7 @@ async def test_the_standbys_of_a_hanging_program_are_exempt_while_it_is_stopped(
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
         for is_exempt in (False, True):
-            with anyio.fail_after(20):
-                while (await world.until(Mode.ACTIVE)).starting != is_exempt:  # noqa: ASYNC110 a file sends no event
-                    await anyio.sleep(0.001)
+            await world.reaches(Mode.ACTIVE, lambda state, expected=is_exempt: state.starting == expected)
             world.activity.on_hung()
         tasks.cancel_scope.cancel()
     assert last_state(world).starting
@@ -521,7 +516,7 @@ async def test_an_instance_that_cannot_start_reports_that_it_is_blocked(world: W
         world.activity.on_start_failed()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
-        state = await world.until(Mode.STOPPED if cause == "fence file" else Mode.ACTIVE)
+        state = await world.reaches(Mode.STOPPED if cause == "fence file" else Mode.ACTIVE)
         tasks.cancel_scope.cancel()
     assert state.blocked_s > 0
 

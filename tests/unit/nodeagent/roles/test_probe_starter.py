@@ -12,6 +12,7 @@ from coordinator import effects
 from coordinator.host import procfs, ticks
 from nodeagent.roles.programs import captured, probe_starter
 from nodeagent.supervision import launcher
+from tests.support import conditions
 
 pytestmark = pytest.mark.anyio
 PATIENCE_S = 60.0
@@ -31,10 +32,12 @@ class Role:
 
     async def starter(self):
         """Run a command until another process than this one starts it, and return that process's pid."""
-        with anyio.fail_after(PATIENCE_S):
-            while (pid := int((await self.run("sh", "-c", "echo $PPID")).output)) == os.getpid():  # noqa: ASYNC110
-                await anyio.sleep(0.01)
-        return pid
+
+        async def find_other_parent():
+            pid = int((await self.run("sh", "-c", "echo $PPID")).output)
+            return pid != os.getpid() and pid
+
+        return await conditions.eventually(find_other_parent, pause_s=0.01)
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from coordinator.propagation import operations
 from coordinator.propagation.protocol import exec_orders, orders
 from nodeagent.servershell.requests import exec_requests, exec_stream
 from nodeagent.supervision import launcher
+from tests.support import conditions
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import clock, limits, settings
@@ -143,9 +144,7 @@ async def test_a_command_ends_when_the_coordinator_falls_silent(server, monkeypa
     ticket = await server.start("sh", "-c", "echo $$; exec sleep 600")
     pid = (await server.read(ticket)).data
     monkeypatch.setattr(limits, "EXEC_SILENT_S", 0)
-    with anyio.fail_after(60):
-        while is_running(pid):  # noqa: ASYNC110 a process gives no event
-            await anyio.sleep(0.01)
+    await conditions.eventually(lambda: not is_running(pid))
     assert await rejection(server.read(ticket)) == "no_session"
 
 

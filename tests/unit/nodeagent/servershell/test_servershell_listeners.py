@@ -13,7 +13,7 @@ from coordinator.propagation.protocol import events
 from nodeagent.servershell import events as shell_events
 from nodeagent.servershell import listeners
 from tests.security import cluster
-from tests.support import builders
+from tests.support import builders, conditions
 from tiercast import errors
 
 pytestmark = pytest.mark.anyio
@@ -64,9 +64,7 @@ class World:
         return list(self.happened)
 
     async def until(self, *last: str) -> None:
-        with anyio.fail_after(PATIENCE_S):
-            while self.happened[-len(last) :] != list(last):  # noqa: ASYNC110 a list sends no event
-                await anyio.sleep(0.001)
+        await conditions.eventually(lambda: self.happened[-len(last) :] == list(last))
 
 
 async def test_a_change_of_the_document_takes_effect_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
