@@ -56,9 +56,9 @@ def _missing_machine_facts(ask: Callable[..., Any]) -> Iterator[str]:
     if ask("version")["tiercast"].startswith(WITHOUT_MACHINE_FACTS):
         return
     for server in ask("servers"):
-        is_asked = server["linked"] and server["sync"] not in {"parked", "expelled"}
+        is_polled = server["linked"] and server["sync"] not in {"parked", "expelled"}
         is_too_old = server["revision"] and (server["program"] or "0.1.0").startswith(WITHOUT_MACHINE_FACTS)
-        if is_asked and not is_too_old and "machine" not in server:
+        if is_polled and not is_too_old and "machine" not in server:
             yield f"the machine of {server['server']} is not known"
 
 
