@@ -35,6 +35,7 @@ structure:
 
 
 @pytest.mark.system
+@pytest.mark.alone
 def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator():
     network = store_network.Network(["c1", "n1"])
     hosts = network.hosts
@@ -73,7 +74,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         apply(hosts["c1"], "--wait", "all")
         before = ask("status")["digest"]
 
-        apply(NEW_ADDRESS, "--confirm", "35s", "--wait", "none")  # both steps take up to 25 s on a busy machine
+        apply(NEW_ADDRESS, "--confirm", "25s", "--wait", "none")  # both steps must finish within this time
         two_site_cluster.until(lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout"))
         two_site_cluster.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
         two_site_cluster.until(lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout"))
