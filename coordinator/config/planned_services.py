@@ -9,7 +9,7 @@ from tiercast.api import findings, service_messages
 
 
 def look_up_name(name: str, templates: Collection[str], roles: Container[str]) -> service_messages.NameLookup:
-    """Return whether a document has a template or a role of this name. Only a template is suggested, because the
+    """Look up a name among the templates and the roles of a document. Only a template is suggested, because the
     caller may not be allowed to see the roles of other sites.
     """
     if name in templates or name in roles:

@@ -60,7 +60,7 @@ def server_names(body: bytes) -> list[names.ServerName]:
 
 
 def look_up_service(body: bytes, name: str) -> service_messages.NameLookup:
-    """Return whether the whole document has a template or a role of this name."""
+    """Look up a name among the templates and the roles of the whole document."""
     index = _cached_entry_for(body).index
     return planned_services.look_up_name(
         name, list(index.templates.names()), index.roles.by_names([names.RoleName(name)])

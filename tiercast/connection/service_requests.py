@@ -35,7 +35,7 @@ def fetch_blocking(client: api_client.Client, template: str = "", site: str = ""
 
 
 def look_up_name(client: api_client.Client, name: str) -> service_messages.NameLookup:
-    """Return whether the active document has a template or a role of this name."""
+    """Look up a name among the templates and the roles of the active document."""
     query = urllib.parse.urlencode({"like": name, "limit": 1})
     page = client.call(api_client.Ask(path=f"{api_client.CFG}/services?{query}")).as_(services.ServicesView)
     return page.lookup or service_messages.NameLookup()

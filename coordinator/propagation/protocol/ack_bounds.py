@@ -6,7 +6,7 @@ oversized acks cannot affect other servers.
 Invariants:
 
 - An ack that is within the limits is returned unchanged.
-- `truncate_ack(fitting(x)) == fitting(x)`.
+- Truncating an ack a second time changes nothing.
 """
 
 import msgspec

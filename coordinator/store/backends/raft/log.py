@@ -131,7 +131,7 @@ class Log:
     def compaction_index(self, index: int, count: int, size_bytes: int) -> int:
         """Return the index up to which the log should be compacted after a snapshot at `index`.
 
-        Compaction keeps the last `count` entries that the snapshot covers, or the last `self.copied` entries if
+        Compaction keeps the last `count` entries that the snapshot covers, or the last `min_retained_entries` if
         that number is larger. Fewer entries are kept if their total size would exceed `size_bytes`.
         """
         first, count = index, max(count, self.min_retained_entries)
