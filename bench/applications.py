@@ -17,6 +17,7 @@ import click
 import msgspec
 
 from bench import footprint, measures, showing
+from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load
 from coordinator.cli.output import printing
@@ -143,7 +144,7 @@ class _System:
             "head_office_cpu_s": head_s,
             "branch_cpu_s": branch_s,
             "change_cpu_s": head_s + branch_s,
-            "branch_bytes": sum(map(footprint.memory_bytes, cleanup.lasting_pids(self._world.directory(BRANCH)))),
+            "branch_bytes": sum(map(counters.memory_bytes, cleanup.lasting_pids(self._world.directory(BRANCH)))),
         }
 
     def _has_converged(self) -> bool:

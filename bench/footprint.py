@@ -5,7 +5,6 @@ size (PSS), which divides each page among the processes that share it. The progr
 Other Python processes on the machine take a share of the libraries' pages, which lowers the figures slightly.
 """
 
-import pathlib
 import time
 from collections.abc import Iterator
 
@@ -13,6 +12,7 @@ import click
 import msgspec
 
 from bench import measures, showing
+from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
 from coordinator.cli.output import printing
@@ -59,15 +59,15 @@ def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
         workers = _ready_workers(layout)
         load = cpu_load.Watch()
         time.sleep(SETTLED_S)
-        early = sum(map(memory_bytes, workers)) + _fork_server_bytes(layout)
+        early = sum(map(counters.memory_bytes, workers)) + _fork_server_bytes(layout)
         time.sleep(EXITED_S - SETTLED_S)
         foreign = round(load.foreign(running_system.Stand()), 3)
-        agent = memory_bytes(world.shells[PLACE.name].pid)
-        of_workers, of_helpers = sum(map(memory_bytes, workers)), _fork_server_bytes(layout)
+        agent = counters.memory_bytes(world.shells[PLACE.name].pid)
+        of_workers, of_helpers = sum(map(counters.memory_bytes, workers)), _fork_server_bytes(layout)
         figures = {
             "agent_bytes": agent,
             "worker_bytes": of_workers // len(workers),
-            "worker_private_bytes": memory_bytes(workers[0], "Private_Dirty"),
+            "worker_private_bytes": counters.memory_bytes(workers[0], "Private_Dirty"),
             "program_bytes": (of_workers + of_helpers) // programs,
             "early_program_bytes": early // programs,
             "total_bytes": agent + of_workers + of_helpers,
@@ -80,7 +80,7 @@ def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
 def _fork_server_bytes(layout: settings.ServerDirectoryLayout) -> int:
     """Return the memory of the fork server, or 0 if none is running."""
     pids = (process.pid for process in cleanup.belonging(layout.root))
-    return sum(map(memory_bytes, filter(cleanup.is_fork_server, pids)))
+    return sum(map(counters.memory_bytes, filter(cleanup.is_fork_server, pids)))
 
 
 def _document(programs: int, *, one_node: bool) -> model.Document:
@@ -112,9 +112,3 @@ def _ready_workers(layout: settings.ServerDirectoryLayout) -> list[int]:
         if server.level == "ready":
             return [node.pid for node in server.nodes]
     raise observe.UnseenError(f"the programs did not become ready within {READY_S:g} s")
-
-
-def memory_bytes(pid: int, kind: str = "Pss") -> int:
-    """Return a process's memory in bytes. `kind` is a field of /proc/<pid>/smaps_rollup, such as `Pss`."""
-    lines = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith(f"{kind}:")) * 1024

@@ -15,7 +15,8 @@ from typing import Any
 
 import click
 
-from bench import footprint, measures, showing
+from bench import measures, showing
+from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
 from coordinator.cli.output import printing
@@ -144,9 +145,9 @@ def _idle(world: cluster.World) -> dict[str, float]:
     time.sleep(WATCHED_S)
     used = {pid: (_cpu_s(pid) - before[pid]) / WATCHED_S * 1000 for pid in before}
     return {
-        "server_memory_bytes": footprint.memory_bytes(shell),
+        "server_memory_bytes": counters.memory_bytes(shell),
         "server_cpu_ms_each_s": round(used[shell], 2),
-        "nodes_memory_bytes": sum(map(footprint.memory_bytes, nodes)),
+        "nodes_memory_bytes": sum(map(counters.memory_bytes, nodes)),
         "nodes_cpu_ms_each_s": round(sum(used[pid] for pid in nodes), 2),
     }
 

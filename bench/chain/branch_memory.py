@@ -80,7 +80,7 @@ def _memory_bytes(world: cluster.World, programs: int, settle_s: float) -> int:
     own = [pid for pid in pids if not _is_program(pid)]
     if (running := len(pids) - len(own)) != programs:
         raise observe.UnseenError(f"the branch runs {running} programs instead of {programs}")
-    return sum(map(footprint.memory_bytes, own))
+    return sum(map(counters.memory_bytes, own))
 
 
 def _is_program(pid: int) -> bool:

@@ -1,12 +1,12 @@
-"""Reads the kernel's counters of CPU time and TCP traffic."""
+"""Reads the kernel's counters of CPU time, memory and TCP traffic."""
 
 import contextlib
 import os
+import pathlib
 import socket
 import struct
 from collections.abc import Container, Iterable, Iterator
 
-from bench import footprint
 from coordinator.host import procfs
 
 _TICK_S = 1 / os.sysconf("SC_CLK_TCK")
@@ -65,12 +65,18 @@ def tree_cpu_s(root: int) -> float:
     return _TICK_S * sum(sum(map(int, own[11:15])) for pid, own in _tree(root).items() if pid != os.getpid())
 
 
+def memory_bytes(pid: int, kind: str = "Pss") -> int:
+    """Return a process's memory in bytes. `kind` is a field of /proc/<pid>/smaps_rollup, such as `Pss`."""
+    lines = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{kind}:")) * 1024
+
+
 def tree_memory_bytes(root: int) -> int:
     """Return the proportional memory of `descendants`."""
     total = 0
     for pid in descendants(root):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, StopIteration):
-            total += footprint.memory_bytes(pid)
+            total += memory_bytes(pid)
     return total
 
 

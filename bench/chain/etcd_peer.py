@@ -11,7 +11,6 @@ import time
 
 import msgspec
 
-from bench import footprint
 from bench.chain import counters, document, servers
 from bench.peers import client_group, etcd_clients
 from bench.store import etcd, ours
@@ -74,5 +73,5 @@ async def _change(cluster: etcd.Etcd, acks: client_group.Acks, number: int, valu
     await asyncio.sleep(servers.SETTLE_S)
     figures |= {name: counters.growth(bytes_before[name], now) for name, now in servers.site_bytes().items()}
     figures["office_cpu_us"] = counters.growth(cpu_before, counters.cpu_s(cluster.pids)) * 1e6
-    figures["office_memory_bytes"] = sum(map(footprint.memory_bytes, cluster.pids))
+    figures["office_memory_bytes"] = sum(map(counters.memory_bytes, cluster.pids))
     return figures

@@ -6,7 +6,6 @@ import resource
 import time
 from collections.abc import Callable
 
-from bench import footprint
 from bench.chain import counters, document
 from bench.demo import addresses, cleanup, cluster, observe, story
 from coordinator.host import procfs
@@ -89,7 +88,7 @@ class Chain:
         for tier, place in TIERS.items():
             for pid in self._pids(place.name):
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                    result[f"{tier}_memory_bytes"] += footprint.memory_bytes(pid)
+                    result[f"{tier}_memory_bytes"] += counters.memory_bytes(pid)
         return result
 
     def cpu_s(self) -> counters.Counts:

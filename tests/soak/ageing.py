@@ -18,7 +18,7 @@ import time
 
 import msgspec
 
-from bench import disks, footprint
+from bench import disks
 from bench.chain import counters, servers
 from bench.demo import addresses, cleanup, cluster, story
 from coordinator.artifacts import store
@@ -151,7 +151,7 @@ class System:
             }
             omitted = {root / "logs", *root.glob(f"state/*/{store.RELAY_FOLDER}")}
             sizes = [size for path, size in disks.allocated_bytes(root).items() if omitted.isdisjoint(path.parents)]
-            figures[title, "memory MiB"] = sum(footprint.memory_bytes(pid, "Anonymous") for pid in pids if pid) / MIB
+            figures[title, "memory MiB"] = sum(counters.memory_bytes(pid, "Anonymous") for pid in pids if pid) / MIB
             figures[title, "files MiB"], figures[title, "files"] = sum(sizes) / MIB, len(sizes)
         return figures
 
