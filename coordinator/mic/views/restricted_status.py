@@ -12,6 +12,17 @@ from coordinator.support import name_lists
 from tiercast import errors
 from tiercast.api import base
 
+PERMITTED_FIELDS = (
+    # The state of the system as a whole.
+    *("version", "digest", "coordinator", "index", "migration", "staged", "last_backup_age_s"),
+    *("compatibility", "compatibility_modes"),
+    # `views_status.status` limits these fields to the visible sites.
+    *("sites", "left_out", "remarked", "remarked_count", "programs", "old_workers", "old_workers_count"),
+    *("dependent_groups", "groups", "group_counts", "failed_jobs", "failed_jobs_count"),
+    *("low_disks", "low_disks_count", "problems", "problems_count"),
+)
+"""The fields of `StatusView` that a site-limited account may see. A new field is hidden until it is listed here."""
+
 
 async def status(ctx: context.RequestContext, caller: context.Caller, request: base.Status) -> base.StatusView:
     """Return the status of the system, limited to the sites that the caller may see. Raises `NotFoundError` if the
@@ -23,21 +34,12 @@ async def status(ctx: context.RequestContext, caller: context.Caller, request: b
     for site in name_lists.split(request.site):
         if site not in visible_sites:
             raise errors.NotFoundError(f"site {site[:64]} does not exist")
-    whole = await views_status.status(ctx, caller, request, only=visible_sites)
-    return msgspec.structs.replace(
-        whole,
-        rollout=None,
-        next_revision=None,
-        parked=(),
-        expelled=(),
-        expelled_count=0,
-        trial=None,
-        holds=(),
-        newer_sites={},
-        lost_secrets=(),
-        missing_artifacts=(),
-        lacks_source=msgspec.UNSET,
-    )
+    return only_permitted_fields(await views_status.status(ctx, caller, request, only=visible_sites))
+
+
+def only_permitted_fields(view: base.StatusView) -> base.StatusView:
+    """Return a status in which every field that `PERMITTED_FIELDS` does not list is empty."""
+    return base.StatusView(rollout=None, parked=(), **{field: getattr(view, field) for field in PERMITTED_FIELDS})
 
 
 async def describe(ctx: context.RequestContext, caller: context.Caller, request: base.Describe) -> base.Described:
