@@ -34,11 +34,10 @@ from coordinator.config.changes import transition
 from coordinator.mic.config import document_source, earlier_roles, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
-from coordinator.mic.request import context, rollout_history
+from coordinator.mic.request import context, oldest_revisions, rollout_history
 from coordinator.mic.state import failover, keys, state
 from coordinator.mic.state import membership as state_membership
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages, restarts
+from coordinator.propagation.protocol import restarts
 from coordinator.store import membership
 
 _Result = TypeVar("_Result")
@@ -76,33 +75,6 @@ def clear_cache(ctx: context.RequestContext) -> None:
     ctx.component(_LastResults).clear()
 
 
-def servers_by_oldest_revision(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """Group the servers by the oldest revision that each server may still run. Such a revision may already have
-    been pruned from the history.
-    """
-    result: dict[int, set[names.ServerName]] = {}
-    view = ctx.convergence
-    for server, target in view.targets.items():
-        if state_membership.is_enrolled(server):
-            oldest = _oldest(ctx, view.facts[server], leaving=target.leaving)
-            if oldest is not None:
-                result.setdefault(oldest, set()).add(target.name)
-    return {oldest: frozenset(servers) for oldest, servers in result.items()}
-
-
-def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: bool) -> int | None:
-    """Return the oldest revision that a server may still be running. Return 0 if that revision is unknown, and None
-    if the server runs nothing.
-    """
-    ack, oldest = facts.ack, facts.oldest
-    if oldest == names.NO_VERSION and ack is not None:
-        if ack.level is messages.Level.RELEASED and leaving:
-            return None
-        if ack.outcome is not messages.Outcome.REFUSED:
-            oldest = ack.version
-    return oldest.revision if oldest.generation == ctx.state.version.generation else 0
-
-
 def _servers_by_revision_range(
     ctx: context.RequestContext,
 ) -> dict[tuple[int, int], frozenset[names.ServerName]]:
@@ -122,9 +94,12 @@ def _servers_by_revision_range(
         if (facts := view.facts[server]).links and facts.ack is not None and not facts.ack.applications
     }
     if not awaited:
-        return {(oldest, min(latest, oldest)): servers for oldest, servers in servers_by_oldest_revision(ctx).items()}
+        return {
+            (oldest, min(latest, oldest)): servers
+            for oldest, servers in oldest_revisions.servers_by_oldest_revision(ctx).items()
+        }
     result: dict[tuple[int, int], set[names.ServerName]] = {}
-    for oldest, servers in servers_by_oldest_revision(ctx).items():
+    for oldest, servers in oldest_revisions.servers_by_oldest_revision(ctx).items():
         for server in servers:
             result.setdefault((oldest, min(latest, awaited.get(server) or oldest)), set()).add(server)
     return {key: frozenset(servers) for key, servers in result.items()}

@@ -10,9 +10,8 @@ import anyio.to_thread
 from coordinator import names
 from coordinator.config import core_params, expansion, model
 from coordinator.domains import accounts
-from coordinator.mic.config import plan
 from coordinator.mic.keyspace import key_access
-from coordinator.mic.request import context
+from coordinator.mic.request import context, oldest_revisions
 from coordinator.propagation.keys import messages, origin
 
 _Listed = Mapping[names.SiteName, frozenset[str]]
@@ -72,11 +71,8 @@ class Grants:
         """
         ctx, state, cached = self._ctx, self._ctx.state, self._listed
         relays = {relay.server for relay in _relays(state.expanded)}
-        running = (
-            [number for number, servers in plan.servers_by_oldest_revision(ctx).items() if servers & relays]
-            if relays
-            else []
-        )
+        by_revision = oldest_revisions.servers_by_oldest_revision(ctx) if relays else {}
+        running = [number for number, servers in by_revision.items() if servers & relays]
         listed = {}
         for revision in running:
             if revision != state.version.revision and (record := state.records.get(revision)):

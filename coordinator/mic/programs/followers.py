@@ -17,7 +17,7 @@ from coordinator import names
 from coordinator.config import active_references, expansion, references
 from coordinator.mic.config import plan
 from coordinator.mic.programs import active_roles
-from coordinator.mic.request import context
+from coordinator.mic.request import context, oldest_revisions
 from coordinator.mic.state import membership
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import activity
@@ -96,7 +96,7 @@ class Followers:
         newest = [state.version.revision, *([state.prepared.record.revision] if state.prepared else [])]
         self._subjects = {
             revision: await self._referenced_identities_at(revision)
-            for revision in {*newest, *plan.servers_by_oldest_revision(self._ctx)}
+            for revision in {*newest, *oldest_revisions.servers_by_oldest_revision(self._ctx)}
         }
         known, before = membership.by_name(state.content), self._followers
         self._followers = {

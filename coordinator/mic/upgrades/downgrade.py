@@ -8,8 +8,8 @@ from coordinator import features, names
 from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
 from coordinator.config.rules import versions
 from coordinator.domains import accounts, scopes, sso
-from coordinator.mic.config import kept_source, known_versions, plan
-from coordinator.mic.request import context
+from coordinator.mic.config import kept_source, known_versions
+from coordinator.mic.request import context, oldest_revisions
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state import failover
@@ -99,7 +99,7 @@ async def _unreadable_document_obstacles(ctx: context.RequestContext, protocol: 
         )
     behind: set[names.ServerName] = set()
     newest = ctx.state.version.revision
-    for oldest, servers in () if active else plan.servers_by_oldest_revision(ctx).items():
+    for oldest, servers in () if active else oldest_revisions.servers_by_oldest_revision(ctx).items():
         for revision in (number for number in ctx.state.records if oldest <= number < newest):
             if (document := await ctx.document(revision)) is None:
                 continue

@@ -11,6 +11,7 @@ from coordinator import names
 from coordinator.config import model, outline
 from coordinator.mic import service
 from coordinator.mic.config import plan
+from coordinator.mic.request import oldest_revisions
 from coordinator.propagation.protocol import events, messages
 from tests.support import builders, mic_world
 from tiercast.api import base
@@ -156,7 +157,7 @@ def test_a_server_that_never_reported_may_have_any_revision_since_it_was_placed(
             )
         if again:
             served, tree = await world.open()
-        assert plan.servers_by_oldest_revision(served.ctx)[2] == {N1}
+        assert oldest_revisions.servers_by_oldest_revision(served.ctx)[2] == {N1}
         assert await refused_by(world, served, tree, system(CENTRAL)) == "refused by D4, D10"
 
     anyio.run(main)
@@ -183,7 +184,7 @@ async def test_a_server_that_refuses_one_revision_after_another_has_the_last_it_
     for document in (system(), system(greeting="a")):
         assert await refused_by(world, served, tree, document) == ""
         tree.ack(server, messages.Level.NONE, messages.Outcome.REFUSED)
-    assert plan.servers_by_oldest_revision(served.ctx)[2] == {N1}
+    assert oldest_revisions.servers_by_oldest_revision(served.ctx)[2] == {N1}
     assert await refused_by(world, served, tree, system(CENTRAL)) == "refused by D4, D10"
 
 
@@ -203,9 +204,9 @@ async def test_a_server_that_released_and_was_placed_again_has_nothing_of_before
         tree.leave(server)
         tree.feed(events.Tick())
         assert await refused_by(world, served, tree, system()) == ""
-        assert {start: N1 in servers for start, servers in plan.servers_by_oldest_revision(served.ctx).items()} == {
-            4: True
-        }
+        assert {
+            start: N1 in servers for start, servers in oldest_revisions.servers_by_oldest_revision(served.ctx).items()
+        } == {4: True}
         assert await refused_by(world, served, tree, system(CENTRAL)) == ""
 
 
