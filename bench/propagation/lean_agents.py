@@ -101,10 +101,10 @@ class Agent(asyncio.Protocol):
         self._target, self._assembly, self._offer = None, None, b""
         loop = asyncio.get_running_loop()
         self.welcomed, self.lost = loop.create_future(), loop.create_future()
-        greeting, speaks = messages.GREETING, messages.PROTOCOL
+        greeting, max_protocol = messages.GREETING, messages.PROTOCOL
         shell, numbers = messages.ChildKind.SHELL, self._numbers
         ack = None if self._acked is None else _state(self._acked, self._seq)
-        self._send(messages.Hello(greeting, self._cluster, shell, "", 1, numbers, self._digest, b"", ack, speaks))
+        self._send(messages.Hello(greeting, self._cluster, shell, "", 1, numbers, self._digest, b"", ack, max_protocol))
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 the signature is asyncio's
         if not self.welcomed.done():

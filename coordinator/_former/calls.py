@@ -6,6 +6,7 @@
 import datetime as dt
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from typing import Any
 
 import msgspec
 
@@ -22,7 +23,7 @@ from coordinator.mic.rollout.tracks.request import ChangeRequest
 from coordinator.mic.state import holds
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import messages, objects
 from tiercast.common import wording
 
 # --- policies ---------------------------------------------------------------------------------------------------------
@@ -203,3 +204,30 @@ def describe(
         windows = {site: (conditions.window_of(ctx, policy, document, site),) for site in sites}
         lines += next_restarts(ctx, windows, document, is_staged=len(record.steps) > 1)
     return "\n".join(lines)
+
+
+# --- acks -------------------------------------------------------------------------------------------------------------
+
+
+class Verdict:
+    """Constructs an `AckState` from the released arguments, which lack the epoch and the sender's versions."""
+
+    _OPTIONAL = (
+        *("code", "detail", "roles", "holds", "issuer", "workers", "platform"),
+        *("awaited_revision", "wait_reason", "masked_code"),
+    )
+    state = messages.AckState.for_sending
+
+    def __new__(  # type: ignore[misc]  # callers get the successor
+        cls,
+        version: names.Version,
+        digest: names.Digest,
+        level: messages.Level,
+        outcome: messages.Outcome,
+        *optional: Any,  # noqa: ANN401 the types are those of the fields
+        **named: Any,  # noqa: ANN401 as above
+    ) -> messages.AckState:
+        named.update(zip(cls._OPTIONAL[: len(optional)], optional, strict=True))
+        if "holds" in named:
+            named["stored_serials"] = named.pop("holds")
+        return messages.AckState(version, digest, level, outcome, messages.NO_EPOCH, **named)

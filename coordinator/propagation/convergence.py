@@ -490,7 +490,7 @@ class Convergence:
         is_waiting = ack.code in messages.DEFERRING and server in self.targets
         if is_waiting and self.targets[server].site in self._newer_sites:
             return True
-        return objects.is_unrecovered(ack.holds.target, self._recovered)
+        return objects.is_unrecovered(ack.stored_serials.target, self._recovered)
 
     @staticmethod
     def _progress(ack: messages.AckState, wanted: messages.Level, moving: Sync) -> Sync:

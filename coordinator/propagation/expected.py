@@ -55,7 +55,7 @@ class ExpectedRevisions:
             return None
         if not all(effective.is_reached_by_staged_rollout(one, server, site) for one in self._views):
             return None
-        if ack is not None and ack.speaks < effective.SINCE:
+        if ack is not None and ack.max_protocol < effective.SINCE:
             return None
         return effective.version(target, target.prepared), target.prepared.digest
 

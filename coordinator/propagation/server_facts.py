@@ -123,7 +123,7 @@ class Facts:
         if known is None or ack.epoch != known.epoch:
             return known is None or ack.epoch > known.epoch
         has_more = len(ack.workers) > len(known.workers) or len(ack.applications) > len(known.applications)
-        return not self.heard or ack.speaks > known.speaks or has_more
+        return not self.heard or ack.max_protocol > known.max_protocol or has_more
 
 
 def is_downloading(facts: Facts) -> bool:

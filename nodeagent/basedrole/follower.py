@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import names, program, role
+from coordinator import names, role
 from coordinator.config import active_references, expansion, model, topology
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, subscriber
@@ -172,10 +172,9 @@ class Follower:
         self._seq += 1
         epoch = names.Epoch(self.identity.boot, self._seq)
         state = messages.AckState(
-            ack.version, ack.digest, ack.level, ack.outcome, epoch, ack.code, ack.detail, ack.roles,
-            program=program.VERSION, speaks=messages.PROTOCOL,
-        )  # fmt: skip
-        return self._translate_outputs(self.subscriber.send_ack(state), now)
+            ack.version, ack.digest, ack.level, ack.outcome, messages.NO_EPOCH, ack.code, ack.detail, ack.roles
+        )
+        return self._translate_outputs(self.subscriber.send_ack(state.for_sending(epoch)), now)
 
     def _translate_outputs(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []

@@ -388,7 +388,7 @@ class Shell:
         self.workers.trust = self.content.trust.raw
         own = self.admission
         self.revisions.has_older_workers = any(
-            one.speaks < features.EARLIER_REVISIONS.since for one in self.nodes.values()
+            one.max_protocol < features.EARLIER_REVISIONS.since for one in self.nodes.values()
         )
         timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._save_running_revision(), events.ContentChanged()]

@@ -20,7 +20,6 @@ from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
 from tiercast.common import limits
 
-_NO_EPOCH = names.Epoch(0, 0)
 _Nodes = Mapping[names.NodeName, node.Node]
 
 
@@ -45,20 +44,19 @@ def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: Server
         verdicts = _of_applications(revisions, nodes, server)
     default = msgspec.structs.replace(
         verdicts.pop(applications.DEFAULT),
-        holds=min((one.content.numbers for one in revisions.by_name.values()), key=lambda held: held.target),
+        stored_serials=min((one.content.numbers for one in revisions.by_name.values()), key=lambda held: held.target),
         issuer=server.issuer,
         workers=acks.old_workers(nodes),
         platform="" if server.progress is None else server.progress.platform,
-    ).state(_NO_EPOCH)
+    ).for_sending(messages.NO_EPOCH)
     if not verdicts:
         return default
-    others = {name: verdict.state(_NO_EPOCH) for name, verdict in verdicts.items()}
-    return by_application.combine_acks({applications.DEFAULT: default, **others})
+    return by_application.combine_acks({applications.DEFAULT: default, **verdicts})
 
 
 def _of_applications(
     revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts
-) -> dict[str, acks.AckContent]:
+) -> dict[str, messages.AckState]:
     own: dict[str, dict[names.NodeName, node.Node]] = {name: {} for name in revisions.by_name}
     for name, item in nodes.items():
         own.get(item.application, own[applications.DEFAULT])[name] = item
@@ -71,7 +69,9 @@ def _of_applications(
     return {name: acks.with_starting_roles(verdict, own[name]) for name, verdict in verdicts.items()}
 
 
-def _application_ack_content(revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts) -> acks.AckContent:
+def _application_ack_content(
+    revision: running.RevisionTracker, nodes: _Nodes, server: ServerFacts
+) -> messages.AckState:
     content, refused = revision.content, server.refused or revision.refused
     if refused is not None:
         return _with_notes(acks.rejection_ack(*refused), revision, server)
@@ -86,7 +86,9 @@ def _application_ack_content(revision: running.RevisionTracker, nodes: _Nodes, s
     return _with_notes(verdict, revision, server)
 
 
-def _with_notes(verdict: acks.AckContent, revision: running.RevisionTracker, server: ServerFacts) -> acks.AckContent:
+def _with_notes(
+    verdict: messages.AckState, revision: running.RevisionTracker, server: ServerFacts
+) -> messages.AckState:
     """Add the server's warning, and the reason why the application has reverted or waits."""
     code, detail = (verdict.code, verdict.detail) if verdict.code else server.warning
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:

@@ -38,8 +38,10 @@ def shared_with(changes):
 
 @given(CHANGES, st.builds(names.Epoch, EDGE, EDGE), st.builds(names.Serial, EDGE, EDGE))
 def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
-    holds = objects.SerialNumbers(names.Serial(1, 7), names.Serial(1, 2), admission)
-    ack = signed().ack(**{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes)
+    serials = objects.SerialNumbers(names.Serial(1, 7), names.Serial(1, 2), admission)
+    ack = signed().ack(
+        **{"epoch": epoch, "stored_serials": serials, "issuer": "ca", "program": "9", "max_protocol": 2} | changes
+    )
     frames = dict(versions.frames_by_protocol((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
     assert frames[1,] == frames[2,] == messages.Ack(ack)
     assert wire.decode_ack_frame(wire.encode(frames[3,])) == ack
@@ -49,8 +51,8 @@ def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
 def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers):
     starts, orders = set(), []
     for boot, seq, admission in numbers:
-        holds = objects.SerialNumbers(admission=names.Serial(1, admission))
-        ack = signed().ack(epoch=names.Epoch(boot, seq), holds=holds)
+        serials = objects.SerialNumbers(admission=names.Serial(1, admission))
+        ack = signed().ack(epoch=names.Epoch(boot, seq), stored_serials=serials)
         ((_, frame),) = versions.frames_by_protocol((1,), messages.Ack(ack), {})
         starts.add(wire.encode(frame)[: -messages.OWN_BYTES])
         orders.append((ack.epoch, frame.own[: split_acks.EPOCH_BYTES]))

@@ -30,6 +30,12 @@ _PLAIN: dict[type[inspect.Type], str] = {
 }
 _RECORDED_NAMES = {
     ("transport.Hello", "summary"): "claim",
+    ("messages.AckState", "stored_serials"): "holds",
+    ("messages.AckState", "max_protocol"): "speaks",
+    ("messages.Heartbeat", "seq_or_interval"): "told",
+    ("messages.Hello", "max_protocol"): "speaks",
+    ("messages.OldWorker", "max_protocol"): "speaks",
+    ("messages.Welcome", "max_protocol"): "speaks",
     ("messages.LostEntriesNotice", "entry_term"): "held",
     ("messages.VoteRequest", "is_transfer"): "bidden",
 }

@@ -19,7 +19,7 @@ def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_conne
     made = cluster.Cluster()
     mic = made.mic()
     hello = made.hello(SHELL, "", "n1")
-    outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, speaks=0))
+    outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, max_protocol=0))
     assert "incompatible protocol version" in cluster.sent_frames(outputs, messages.Bye)[0].reason
     assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n1"))
     cluster.come(mic, 2, SID("n1"), hello)
@@ -30,7 +30,7 @@ def test_a_relay_reports_rejected_servers_to_the_coordinator() -> None:
     made = cluster.Cluster()
     ic, mic = made.ic(), made.mic()
     cluster.linked_upwards(ic, made)
-    hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), speaks=0)
+    hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), max_protocol=0)
     outputs = cluster.come(ic, 1, SID("n2"), hello, 2.0)
     reported = rows((*outputs, *ic.handle(events.Tick(), 3.5)))[SID("n2")]
     assert (reported.linked, "incompatible protocol version" in reported.remark) == (False, True)

@@ -89,7 +89,7 @@ class Agent:
         self.target = self.pointer = self.shop = self.reported = self.ack = None
         self.unconfirmed = revert_timer.RevertTimer(None)
         self.deferral = deferral.PendingRestart()
-        self.speaks = messages.PROTOCOL
+        self.max_protocol = messages.PROTOCOL
         self.ready_at = 0.0
         self.failing_roles = ()
         """Roles that fail whatever the revision is."""
@@ -246,7 +246,7 @@ class Chain:
 
     def _postponed_fix(self, agent, wanted):
         named = effective.earlier_revisions(agent.target, agent.site)
-        if not named or agent.pointer is None or agent.speaks < features.EARLIER_REVISIONS.since:
+        if not named or agent.pointer is None or agent.max_protocol < features.EARLIER_REVISIONS.since:
             return None
         body = model.canonical(self.documents[agent.target.active.digest].document)
         versions = (effective.version(agent.target, one) for one in (agent.pointer, wanted))
@@ -330,5 +330,5 @@ class Chain:
             code or (messages.REVERTED if agent.unconfirmed.expired else "exited" if failing else ""),
             detail,
             roles=tuple(roles),
-            speaks=agent.speaks,
+            max_protocol=agent.max_protocol,
         )

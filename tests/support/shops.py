@@ -100,7 +100,7 @@ class Shops:
             outcome = messages.Outcome.FAILED if name in failing else messages.Outcome.OK
             ack = messages.AckState(
                 effective.version(self.target, pointer), pointer.digest, messages.Level.READY, outcome,
-                names.Epoch(9, self.seq), "exited" if name in failing else "", speaks=messages.PROTOCOL,
+                names.Epoch(9, self.seq), "exited" if name in failing else "", max_protocol=messages.PROTOCOL,
             )  # fmt: skip
             self.tree.say(server, ack)
 

@@ -78,7 +78,7 @@ def _ack(target, pointer, epoch, role):
     code, detail = ("crash_loop", f"{role} {CRASH}") if role else ("", "")
     version = effective.version(target, pointer)
     return messages.AckState(
-        version, pointer.digest, level, outcome, epoch, code, detail, roles, speaks=messages.PROTOCOL
+        version, pointer.digest, level, outcome, epoch, code, detail, roles, max_protocol=messages.PROTOCOL
     )
 
 

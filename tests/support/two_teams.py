@@ -65,7 +65,7 @@ class Server:
     def __init__(self, name, server_id):
         self.name, self.id, self.site = name, server_id, name.partition("-")[0]
         self.is_online, self.target, self.reported = True, None, None
-        self.speaks = messages.PROTOCOL
+        self.max_protocol = messages.PROTOCOL
         self.runs = {}
         """The pointer to the revision of each application."""
         self.open = set()
@@ -207,7 +207,7 @@ class Teams:
             names.Epoch(1, 0),
             code,
             roles=tuple(failed),
-            speaks=server.speaks,
+            max_protocol=server.max_protocol,
             awaited_revision=wanted.revision if code else 0,
         )
 

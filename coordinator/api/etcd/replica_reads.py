@@ -31,7 +31,14 @@ _HEALTH_PROBE = spans.from_request_range(b"health", b"")
 
 
 def _to_key_value(entry: hash_tree.Entry) -> port.KeyValue:
-    return port.KeyValue(*msgspec.structs.astuple(entry))
+    return port.KeyValue(
+        key=entry.key,
+        value=entry.value,
+        create_revision=entry.create_revision,
+        mod_revision=entry.mod_revision,
+        version=entry.version,
+        lease=entry.lease,
+    )
 
 
 class ReplicaReader:

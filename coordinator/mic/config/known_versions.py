@@ -25,10 +25,12 @@ def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, vers
     result = {}
     for server, item in view.targets.items():
         facts = view.facts[server]
-        agent = messages.PROTOCOL if facts.ack is None else facts.ack.speaks
+        agent = messages.PROTOCOL if facts.ack is None else facts.ack.max_protocol
         behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
         behind |= {
-            worker.node: worker.speaks for worker in (facts.ack.workers if facts.ack else ()) if worker.speaks < agent
+            worker.node: worker.max_protocol
+            for worker in (facts.ack.workers if facts.ack else ())
+            if worker.max_protocol < agent
         }
         if behind or agent < messages.PROTOCOL:
             result[item.name] = versions.InstalledVersions(agent, behind, bool(facts.links) or item.name in workers)
@@ -40,10 +42,10 @@ def _connected_workers(ctx: context.RequestContext) -> dict[names.ServerName, di
     result: dict[names.ServerName, dict[names.NodeName, int]] = {}
     for child in ctx.master.publisher.children.values():
         hello, server = child.hello, child.admit.server
-        if hello.speaks < messages.PROTOCOL and hello.name and server in ctx.state.expanded.by_server:
+        if hello.max_protocol < messages.PROTOCOL and hello.name and server in ctx.state.expanded.by_server:
             for node in topology.nodes(ctx.state.expanded, server):
                 if any(placed.name == hello.name for placed in node.roles):
-                    result.setdefault(server, {})[node.name] = hello.speaks
+                    result.setdefault(server, {})[node.name] = hello.max_protocol
     return result
 
 

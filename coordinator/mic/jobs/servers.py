@@ -69,7 +69,7 @@ async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: fl
     targets = {
         job.server: (job.server_id, cached_table(ctx).next_report_request(job.server))
         for job in jobs
-        if (state := last_server_ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
+        if (state := last_server_ack(ctx, job)) is not None and state.max_protocol >= operations.JOBS.since
     }
     for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
         if not isinstance(report, server_requests.Failure):
@@ -92,7 +92,7 @@ async def start(
     too_old = {  # such a server would ignore the parameters
         job: server_requests.Failure(operations.JOB_START, job_messages.BAD_PARAMETERS, _NO_PARAMETERS)
         for job in jobs
-        if parameters and (state := ctx.servers.ack(job.server_id)) and state.speaks < PARAMETERS_SINCE
+        if parameters and (state := ctx.servers.ack(job.server_id)) and state.max_protocol < PARAMETERS_SINCE
     }
     order = functools.partial(orders.JobOrder, run=run, parameters=dict(parameters))
     targets = {job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs if job not in too_old}

@@ -264,7 +264,7 @@ class ActiveRoles:
         groups: dict[tuple[str, ...], list[names.ServerName]] = {}
         for server in messages:
             ack = self._ctx.servers.ack(fleet.contacts[server].server_id)
-            if ack is not None and ack.speaks >= activity.SHARED_PROTOCOL and self._machine.can_vote.get(server):
+            if ack is not None and ack.max_protocol >= activity.SHARED_PROTOCOL and self._machine.can_vote.get(server):
                 groups.setdefault(tuple(self._machine.sets_of[server]), []).append(server)
         shared: dict[names.ServerName, _SharedRequest] = {}
         for servers in groups.values():

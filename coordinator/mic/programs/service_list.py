@@ -57,7 +57,7 @@ async def _collect_reports(
         server_id = ids.get(server)
         ack = None if server_id is None else ctx.servers.ack(server_id)
         tracker.on_request(server, ctx.clock.monotonic(), _offline_since(ctx, server_id))
-        if server_id is not None and ack is not None and ack.speaks >= operations.SERVICES.since:
+        if server_id is not None and ack is not None and ack.max_protocol >= operations.SERVICES.since:
             targets[server] = server_id, None
         elif server_id is None or ack is not None or ctx.settled:  # the server is too old, or has never connected
             tracker.give_up(server)

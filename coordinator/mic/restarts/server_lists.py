@@ -22,7 +22,7 @@ def range_support(ctx: context.RequestContext) -> dict[names.ServerId, bool]:
     outdated = {
         entry.site
         for server, entry in view.targets.items()
-        if (ack := view.facts[server].ack) is not None and ack.speaks < RANGES_SINCE
+        if (ack := view.facts[server].ack) is not None and ack.max_protocol < RANGES_SINCE
     }
     return {server: entry.site not in outdated for server, entry in view.targets.items()}
 

@@ -88,7 +88,7 @@ def outdated_sites(ctx: context.RequestContext) -> frozenset[names.SiteName]:
         entry.site
         for server, entry in view.targets.items()
         if (ack := view.facts[server].ack) is not None
-        and min((ack.speaks, *(one.speaks for one in ack.workers))) < features.EARLIER_REVISIONS.since
+        and min((ack.max_protocol, *(one.max_protocol for one in ack.workers))) < features.EARLIER_REVISIONS.since
     )
 
 

@@ -269,9 +269,9 @@ def _has_newest_keys(ctx: context.RequestContext, admission: objects.Admission) 
     # A server that waits for its maintenance window keeps an earlier target, which needs the key that signed it.
     needs_target = admission.state is objects.AdmissionState.PLACED and _has_old_signing_key(ctx)
     return (
-        ack.holds.trust >= content.trust.content.serial
-        and ack.holds.admission >= admission.serial
-        and (not needs_target or ack.holds.target >= content.numbers.target)
+        ack.stored_serials.trust >= content.trust.content.serial
+        and ack.stored_serials.admission >= admission.serial
+        and (not needs_target or ack.stored_serials.target >= content.numbers.target)
         and ack.issuer == signing.ca_short_id(ctx.deps.authority.ca_pem)
     )
 

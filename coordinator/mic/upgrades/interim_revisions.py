@@ -141,7 +141,7 @@ def _outdated_relay_link(ctx: context.RequestContext, server: names.ServerId) ->
     link = ctx.master.route_to(server)
     child = None if link is None else ctx.master.publisher.children.get(link)
     is_relay = child is not None and child.hello.kind is messages.ChildKind.IC
-    return link if child is not None and is_relay and child.hello.speaks < operations.INTERIM.since else None
+    return link if child is not None and is_relay and child.hello.max_protocol < operations.INTERIM.since else None
 
 
 def _silenced_relay_link(

@@ -222,5 +222,5 @@ def _server_release(ctx: context.RequestContext, server: names.ServerId, version
         state, detail = upgrades.WAITING, ack.detail if view.is_waiting_for_window(server) else ""
     else:
         state = upgrades.OFFLINE
-    workers: dict[str, str] = {one.node: one.program or features.release(one.speaks) for one in ack.workers}
+    workers: dict[str, str] = {one.node: one.program or features.release(one.max_protocol) for one in ack.workers}
     return upgrades.ServerRelease(entry.name, entry.site, state, ack.program, ack.platform, workers, detail)

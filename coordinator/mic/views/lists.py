@@ -40,7 +40,7 @@ class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
     site: names.SiteName
     server: names.ServerName
     facts: convergence.Facts | None
-    speaks: bool = False
+    has_current_ack: bool = False
     """Whether the server is connected and its last ack refers to the revision that it is meant to run."""
     only: frozenset[names.RoleName] | None = None
     """The roles that the request selects, or None for all roles."""
@@ -49,7 +49,7 @@ class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_waiting_to_start(self) -> bool:
         """Whether the server is connected and has stored a revision that it may not start yet."""
-        return not self.speaks and self.condition[1:] == (conditions.SCHEDULED, conditions.ONLINE)
+        return not self.has_current_ack and self.condition[1:] == (conditions.SCHEDULED, conditions.ONLINE)
 
     @property
     def sync(self) -> convergence.Sync:
@@ -145,8 +145,8 @@ def _server_entries(
                 result.append(_ServerEntry(laid.site, laid.server, None, only=selected.roles))
                 continue
             facts, condition = observed.facts[server], health.server_condition(ctx, server)
-            speaks = bool(facts.links and facts.ack and health.is_ack_current(ctx, server, facts.ack))
-            result.append(_ServerEntry(laid.site, laid.server, facts, speaks, selected.roles, condition))
+            has_current_ack = bool(facts.links and facts.ack and health.is_ack_current(ctx, server, facts.ack))
+            result.append(_ServerEntry(laid.site, laid.server, facts, has_current_ack, selected.roles, condition))
     return result
 
 
@@ -171,7 +171,7 @@ def _role_state_and_reason(place: _ServerEntry, problem: messages.RoleAck | None
         return role_states.from_ack(
             problem
         ).value, f"{problem.code}: {problem.detail}" if problem.detail else problem.code
-    if place.sync is convergence.Sync.CONVERGED or (place.speaks and _lists_all_problems(place)):
+    if place.sync is convergence.Sync.CONVERGED or (place.has_current_ack and _lists_all_problems(place)):
         return READY, ""
     if place.is_waiting_to_start and place.sync is convergence.Sync.FAILED and _lists_all_problems(place):
         return str(convergence.Sync.HELD), ""  # another role has failed
@@ -191,7 +191,7 @@ def _condition(
     is_known = server.health == conditions.HEALTHY or _lists_all_problems(place)
     if scheduled is not None:
         progress = conditions.SCHEDULED if scheduled[role] else conditions.CURRENT
-    elif place.speaks and is_known and (problem is None or role_states.has_finished_starting(problem)):
+    elif place.has_current_ack and is_known and (problem is None or role_states.has_finished_starting(problem)):
         progress = conditions.CURRENT
     if problem is not None:
         return server._replace(health=role_states.health(problem), progress=progress)

@@ -529,7 +529,9 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else since_s(ctx, server),
         roles=tuple(sorted(role.name for role in roles if role.enabled)),
         program="" if ack is None else ack.program,
-        old_workers={one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())},
+        old_workers={
+            one.node: one.program or features.release(one.max_protocol) for one in (ack.workers if ack else ())
+        },
         parent=_last_relay_name(ctx, facts.links),
         **health.server_condition(ctx, server)._asdict(),
         application_revisions={name: str(version) for name, version in later.items()} or msgspec.UNSET,
@@ -565,9 +567,9 @@ async def describe(ctx: context.RequestContext, _caller: context.Caller, request
     is_current = by_id is not None and by_id.content.state is not objects.AdmissionState.EXPELLED
     name = by_id.content.name if by_id is not None and is_current else names.ServerName(request.server)
     summary, server = _find_server_view(ctx, name)
-    speaks = ack.speaks if (ack := ctx.servers.ack(server)) else 0
+    max_protocol = ack.max_protocol if (ack := ctx.servers.ack(server)) else 0
     address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
-    if not isinstance(status, server_requests.Failure) and speaks >= operations.MACHINE.since:
+    if not isinstance(status, server_requests.Failure) and max_protocol >= operations.MACHINE.since:
         await machines.refresh(ctx, (server,), MACHINE_S)
     summary = msgspec.structs.replace(summary, machine=machines.last_known(ctx, server) or msgspec.UNSET)
     in_store = untaken.untaken_backlog(ctx, name) or msgspec.UNSET

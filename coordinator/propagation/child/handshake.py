@@ -56,7 +56,7 @@ def hello(me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.A
         base=content.digest,
         admission=admission,
         ack=ack,
-        speaks=messages.PROTOCOL,
+        max_protocol=messages.PROTOCOL,
         program=program.VERSION,
         claim=me.claim(),
     )

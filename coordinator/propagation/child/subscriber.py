@@ -456,7 +456,7 @@ class Subscriber:
 
     def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._close_previous(self._search.on_welcome(attempt, now))
-        self.turned_away, self.protocol = "", versions.negotiate(frame.speaks)
+        self.turned_away, self.protocol = "", versions.negotiate(frame.max_protocol)
         self._unreported_freshness = list(self.freshness.seen.signed_heartbeats)
         documents = self.me.kind in messages.PEOPLE
         authenticated = events.Authenticated(attempt.link, documents, self.protocol)
@@ -501,7 +501,7 @@ class Subscriber:
     def _on_heartbeat(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
         if self.me.kind is messages.ChildKind.IC:
-            attempt.interval_s = min(max(frame.told, 0), site_heartbeat.LONGEST_S)
+            attempt.interval_s = min(max(frame.seq_or_interval, 0), site_heartbeat.LONGEST_S)
         if frame.fresh:
             outputs += self._on_coordinator_heartbeat(frame.fresh, now)
         own_numbers = self.verifier.content.numbers

@@ -76,7 +76,7 @@ class HeartbeatSchedule:
         return beats
 
     def _desired_interval_s(self, child: children.Child, now: float) -> int:
-        follows = child.hello.kind is messages.ChildKind.IC and child.hello.speaks >= PROTOCOL
+        follows = child.hello.kind is messages.ChildKind.IC and child.hello.max_protocol >= PROTOCOL
         is_idle = now >= self._active_until and not child.missing
         return self.intervals_s.get(child.admit.server, 0) if follows and is_idle else 0
 

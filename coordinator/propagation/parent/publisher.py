@@ -380,7 +380,7 @@ class Publisher:
         items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
         fresh = self.fresh if verdict.scope is Scope.SERVER else None
         welcome = messages.Welcome(messages.GREETING, *items, self._referrals, fresh)
-        documents, protocol = frame.kind in messages.PEOPLE, versions.negotiate(frame.speaks)
+        documents, protocol = frame.kind in messages.PEOPLE, versions.negotiate(frame.max_protocol)
         authenticated = events.Authenticated(link, documents, protocol)
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
@@ -544,7 +544,7 @@ class Publisher:
             child.heard, epoch = now, child.epoch
             if (  # fast path for a server that lacks nothing; the result equals that of `_on_heartbeat`
                 epoch is not None
-                and beat.told == epoch.seq
+                and beat.seq_or_interval == epoch.seq
                 and beat.numbers == child.sent
                 and child.holds == digest
                 and child.placed
@@ -582,7 +582,7 @@ class Publisher:
         behind = lost or (beat.numbers.target < child.sent.target and not _has_rejected_version(child, content))
         behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, content))
         reports_count = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
-        report_lost = reports_count and beat.told != reported
+        report_lost = reports_count and beat.seq_or_interval != reported
         child.missing = child.missing + 1 if behind or report_lost else 0
         if child.missing < 2:
             return ()

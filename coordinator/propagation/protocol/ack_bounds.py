@@ -139,7 +139,7 @@ def _truncate_workers(workers: tuple[messages.OldWorker, ...]) -> tuple[messages
     return tuple(
         messages.OldWorker(
             names.NodeName(worker.node[: limits.NODE_NAME_CHARACTERS]),
-            worker.speaks,
+            worker.max_protocol,
             worker.program[: program.VERSION_CHARACTERS],
         )
         for worker in workers[: limits.ACK_ROLES]

@@ -25,7 +25,7 @@ from coordinator import names
 from coordinator.propagation.protocol import objects
 
 SINCE = 2
-"""The first protocol (`AckState.speaks`) that supports `Target.early` and `Target.unconfirmed`. Older versions
+"""The first protocol (`AckState.max_protocol`) that supports `Target.early` and `Target.unconfirmed`. Older versions
 always run the active revision.
 """
 POSITIONS = 1 << 32

@@ -11,8 +11,9 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import names
+from coordinator import names, program
 from coordinator.propagation.protocol import objects
+from coordinator.support import renamed_fields
 
 PROTOCOL = 10
 """The newest protocol version that this release supports. A connection uses the lower of the versions that its two
@@ -174,11 +175,11 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Set for a healthy role of the type `process`, for the list of services. It is omitted before protocol 8."""
 
 
-class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False, metaclass=renamed_fields.RenamedFields):
     """A worker process that runs an older version than its server agent."""
 
     node: names.NodeName
-    speaks: int
+    max_protocol: int
     program: str = ""
 
 
@@ -199,7 +200,11 @@ class ApplicationAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     masked_code: str | None = None
 
 
-class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+NO_EPOCH = names.Epoch(0, 0)
+"""The epoch of an ack that has not been sent yet, and of the shared part of a split ack."""
+
+
+class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False, metaclass=renamed_fields.RenamedFields):
     """The content of a server's acknowledgement (ack): the server's complete state for one revision. An ack
     describes a state, not an event, so it replaces every ack with a lower `epoch`.
     """
@@ -217,7 +222,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The states of individual roles. A worker process lists all its roles. A server lists only its unhealthy
     roles, and at most `limits.ACK_ROLES` of them.
     """
-    holds: objects.SerialNumbers = objects.SerialNumbers()
+    stored_serials: objects.SerialNumbers = objects.SerialNumbers()
     """The serial numbers of the signed objects that the server has stored. The coordinator uses them to decide when
     old signing keys can be retired.
     """
@@ -225,7 +230,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The CA that issued the server's certificate (`signing.ca_short_id`)."""
     program: str = ""
     """The sender's Tiercast version. It is empty if the sender uses protocol 1."""
-    speaks: int = 1
+    max_protocol: int = 1
     """The newest protocol version that the sender supports. The version also determines which keys of the
     configuration document the sender can read.
     """
@@ -247,6 +252,10 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state of each application, unless all are in the same state. The other fields then summarise these parts;
     see `by_application`.
     """
+
+    def for_sending(self, epoch: names.Epoch) -> "AckState":
+        """Return the ack with this epoch, and with the Tiercast version and the protocol of this process."""
+        return msgspec.structs.replace(self, epoch=epoch, program=program.VERSION, max_protocol=PROTOCOL)
 
 
 _WARNINGS_OF_PROTOCOL_6 = {
@@ -321,7 +330,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """The base class of all frames."""
 
 
-class Hello(Frame, frozen=True, tag=1):
+class Hello(Frame, frozen=True, tag=1, metaclass=renamed_fields.RenamedFields):
     """The first frame that a child sends to a parent. It identifies the child and lists the serial numbers of the
     objects that the child has.
     """
@@ -340,13 +349,13 @@ class Hello(Frame, frozen=True, tag=1):
     admission: bytes
     """The child's signed membership record. It is empty if the child is a worker."""
     ack: AckState | None
-    speaks: int = 1
+    max_protocol: int = 1
     """The newest protocol version that the child supports."""
     program: str = ""
     claim: Claim | None = None
 
 
-class Welcome(Frame, frozen=True, tag=2):
+class Welcome(Frame, frozen=True, tag=2, metaclass=renamed_fields.RenamedFields):
     """The parent's response to a hello, which accepts the connection."""
 
     protocol: int
@@ -359,7 +368,7 @@ class Welcome(Frame, frozen=True, tag=2):
     """The signed trust bundle. It is sent only to a child with an older bundle, which may lack the keys that signed
     the other objects.
     """
-    speaks: int = 1
+    max_protocol: int = 1
     """The newest protocol version that the parent supports."""
     program: str = ""
     referrals: tuple[objects.ParentAddress, ...] = ()
@@ -442,7 +451,7 @@ class Rollup(Frame, frozen=True, tag=7):
     """The machines of the listed servers that have just connected, or of all connected ones in a full report."""
 
 
-class Heartbeat(Frame, frozen=True, tag=8):
+class Heartbeat(Frame, frozen=True, tag=8, metaclass=renamed_fields.RenamedFields):
     """A periodic frame that shows that the connection is alive. It also carries serial numbers, from which the peer
     can detect lost frames.
     """
@@ -455,7 +464,7 @@ class Heartbeat(Frame, frozen=True, tag=8):
     """Serial numbers of signed objects. A parent sends the numbers that the child should have, and a child sends
     the numbers that it has.
     """
-    told: int
+    seq_or_interval: int
     """A number whose meaning depends on the sender.
 
     A child sends the `epoch.seq` of its last ack, or the `seq` of its last roll-up. A parent sends the seconds

@@ -24,7 +24,6 @@ OWN = struct.Struct(">4I")
 generation and sequence number of the server's membership record.
 """
 EPOCH_BYTES = 8
-_NO_EPOCH = names.Epoch(0, 0)
 _OK = messages.Outcome.OK
 
 
@@ -39,13 +38,13 @@ def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
     """
     if not reports_no_problem(ack):
         return messages.Ack(ack)
-    epoch, holds = ack.epoch, ack.holds
+    epoch, serials = ack.epoch, ack.stored_serials
     try:
-        own = OWN.pack(epoch.boot, epoch.seq, holds.admission.generation, holds.admission.seq)
+        own = OWN.pack(epoch.boot, epoch.seq, serials.admission.generation, serials.admission.seq)
     except struct.error:
         return messages.Ack(ack)
-    common = objects.SerialNumbers(holds.target, holds.trust)
-    return messages.SplitAck(msgspec.structs.replace(ack, epoch=_NO_EPOCH, holds=common), own)
+    common = objects.SerialNumbers(serials.target, serials.trust)
+    return messages.SplitAck(msgspec.structs.replace(ack, epoch=messages.NO_EPOCH, stored_serials=common), own)
 
 
 def join(ack: messages.SplitAck) -> messages.AckState:
@@ -81,33 +80,9 @@ def rebuild_group_acks(shared: messages.AckState, own: bytes) -> list[messages.A
     """Rebuild the complete acks of a group of servers. `shared` is the content that the acks have in common, and
     `own` contains the concatenated per-server parts.
     """
-    state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.SerialNumbers, names.Serial
-    (
-        version,
-        digest,
-        level,
-        outcome,
-        _,
-        code,
-        detail,
-        roles,
-        holds,
-        issuer,
-        program,
-        speaks,
-        workers,
-        platform,
-        awaited,
-        reason,
-        masked,
-        applications,
-    ) = msgspec.structs.astuple(shared)
-    target, trust = holds.target, holds.trust
+    replace, epoch, numbers, serial = msgspec.structs.replace, names.Epoch, objects.SerialNumbers, names.Serial
+    target, trust = shared.stored_serials.target, shared.stored_serials.trust
     return [
-        state(
-            version, digest, level, outcome, epoch(boot, seq), code, detail, roles,
-            numbers(target, trust, serial(generation, admission)), issuer, program, speaks, workers, platform,
-            awaited, reason, masked, applications,
-        )
+        replace(shared, epoch=epoch(boot, seq), stored_serials=numbers(target, trust, serial(generation, admission)))
         for boot, seq, generation, admission in OWN.iter_unpack(own)
-    ]  # fmt: skip
+    ]

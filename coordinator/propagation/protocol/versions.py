@@ -59,11 +59,11 @@ def first_protocol_with(group: str, name: str) -> int:
     return next((n for n, table in SINCE.items() if name in table.get(group, ())), messages.PROTOCOL)
 
 
-def negotiate(speaks: int) -> int:
-    """Return the protocol to use with a peer whose newest protocol is `speaks`, or 0 if there is no common
+def negotiate(max_protocol: int) -> int:
+    """Return the protocol to use with a peer whose newest protocol is `max_protocol`, or 0 if there is no common
     protocol.
     """
-    return min(speaks, messages.PROTOCOL) if speaks >= OLDEST else 0
+    return min(max_protocol, messages.PROTOCOL) if max_protocol >= OLDEST else 0
 
 
 def concurrent_request_limit(protocol: int) -> int:
@@ -77,8 +77,8 @@ def concurrent_request_limit(protocol: int) -> int:
 
 def incompatibility_reason(greeting: messages.Hello | messages.Welcome) -> str:
     """Return why the peer that sent this greeting is incompatible, or an empty string if it is compatible."""
-    if abs(greeting.protocol - messages.GREETING) > 1 or not negotiate(greeting.speaks):
-        peer_protocol = max(greeting.protocol, greeting.speaks)
+    if abs(greeting.protocol - messages.GREETING) > 1 or not negotiate(greeting.max_protocol):
+        peer_protocol = max(greeting.protocol, greeting.max_protocol)
         return f"incompatible protocol version {peer_protocol} (supported: {OLDEST} to {messages.PROTOCOL})"
     return ""
 

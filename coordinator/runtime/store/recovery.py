@@ -355,7 +355,7 @@ class _Search:
         for server, ack in responses.acks.items():
             if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
                 others = frozenset(part.digest for part in ack.applications)
-                self.running[names_by_id[server]] = RunningConfig(ack.digest, ack.holds.target, others)
+                self.running[names_by_id[server]] = RunningConfig(ack.digest, ack.stored_serials.target, others)
         self.refusals = [f"{names_by_id.get(server, server)} ({why})" for server, why in responses.refusals.items()]
 
     def _missing_sites(self, responses: roll_call.SiteInventoryCollector) -> tuple[names.SiteName, ...]:

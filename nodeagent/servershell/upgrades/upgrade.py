@@ -19,7 +19,6 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, model, release_labels, topology
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks
 from nodeagent.servershell.workers import node, node_refresh
 from tiercast.common import limits
 
@@ -84,8 +83,8 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 def adjust_ack(
-    verdict: acks.AckContent, progress: Progress, wanted: str, roles: Iterable[messages.RoleAck]
-) -> acks.AckContent:
+    verdict: messages.AckState, progress: Progress, wanted: str, roles: Iterable[messages.RoleAck]
+) -> messages.AckState:
     """Return the server's ack, held back or failed if the server does not run the `wanted` version yet."""
     state, failure = progress.state, progress.state.failure
     if (wanted == state.current and state.trial is None) or verdict.outcome is messages.Outcome.REFUSED:

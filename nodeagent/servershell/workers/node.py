@@ -59,7 +59,7 @@ class Node:
         """
         self.outdated = False
         """Whether the worker process runs an older release that does not support its roles, and must be restarted."""
-        self.speaks = messages.PROTOCOL
+        self.max_protocol = messages.PROTOCOL
         """The newest protocol version of the running process."""
         self.unreadable: tuple[str, ...] = ()
         """The keys of the server's document that the running process does not know. Such a process would crash on
@@ -96,7 +96,7 @@ class Node:
     @property
     def keeps_params_on_stop(self) -> bool:
         """See `Replacement.keeps_parameters`."""
-        return self.speaks >= dormancy.SINCE and self.replacement.keeps_parameters(self.planned)
+        return self.max_protocol >= dormancy.SINCE and self.replacement.keeps_parameters(self.planned)
 
     @property
     def runs_only_jobs(self) -> bool:
@@ -104,7 +104,9 @@ class Node:
 
     @property
     def can_exit_between_runs(self) -> bool:
-        return self.runs_only_jobs and self.process.state is machine.State.RUNNING and self.speaks >= dormancy.SINCE
+        return (
+            self.runs_only_jobs and self.process.state is machine.State.RUNNING and self.max_protocol >= dormancy.SINCE
+        )
 
     @property
     def deadline(self) -> float | None:
@@ -146,11 +148,11 @@ class Node:
         elif self._has_drained and process.deadline is not None and now >= process.deadline:
             process.deadline, self._has_drained = now + limits.NODE_STOP_TIMEOUT_S, bool(self.draining)
 
-    def on_hello(self, speaks: int, unreadable: tuple[str, ...]) -> None:
+    def on_hello(self, max_protocol: int, unreadable: tuple[str, ...]) -> None:
         """Record the protocol version of the running process, and the keys that it does not know in the document that
         it is about to be offered.
         """
-        self.speaks = speaks
+        self.max_protocol = max_protocol
         self.unreadable = unreadable
         self._has_new_roles &= bool(unreadable)
 
@@ -202,7 +204,7 @@ class Node:
         """Return whether the worker process is too old for its roles. That is the case if a role refers to another
         role, and `ack` shows that the process's release cannot resolve references.
         """
-        if ack is None or ack.speaks >= features.REFERENCES.since or self.planned is None:
+        if ack is None or ack.max_protocol >= features.REFERENCES.since or self.planned is None:
             return False
         return any(role.references for role in self.planned.roles)
 
@@ -211,7 +213,7 @@ class Node:
         """Whether the worker process runs an older release that supports only the active revision. Such a process
         cannot run another revision, for example that of a staged rollout.
         """
-        return self.ack is not None and self.ack.speaks < effective.SINCE
+        return self.ack is not None and self.ack.max_protocol < effective.SINCE
 
     @property
     def roles(self) -> tuple[names.RoleName, ...]:

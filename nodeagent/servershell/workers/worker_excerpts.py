@@ -25,7 +25,7 @@ class Excerpts:
         is the case if it has a coordinator or a web role, if it runs an older release, or if the excerpt does not fit
         into a frame.
         """
-        if hello.speaks < versions.first_protocol_with("frame", messages.Excerpt.__name__):
+        if hello.max_protocol < versions.first_protocol_with("frame", messages.Excerpt.__name__):
             return None
         site, node = self.for_site(digest, own), self._documents.node(digest, own, hello.name)
         core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)

@@ -116,7 +116,7 @@ class WorkerLinks:
                 self._workers.nodes[names.NodeName(hello.name)],
                 self.publisher.content_for(hello).digest,
             )
-            item.on_hello(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
+            item.on_hello(hello.max_protocol, self._excerpts.unknown_keys(digest, hello.max_protocol))
             return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
         return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
 

@@ -4,10 +4,12 @@ import types
 
 import pytest
 
+from coordinator import names, program
 from coordinator.config import expansion
 from coordinator.config.changes import diff
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state.rollout_record import Policy
+from coordinator.propagation.protocol import messages, objects
 from tests.released import python_names
 from tests.support import branches
 from tiercast import errors
@@ -103,3 +105,17 @@ async def test_the_lines_of_a_plan_name_the_waiting_servers():
     assert (now, later.endswith("22:00 Europe/Berlin: a")) == ("next restart now: b", True)
     assert WINDOW in released("mic.rollout.strategy:describe")(ctx, chain.record, document)
     assert released(f"{module}:waiting_for_windows")(ctx, [chain.agents["a1"].ack.digest]) == []
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_a_verdict_is_constructed_and_becomes_an_ack_as_released():
+    verdict_type = python_names.find("nodeagent.servershell.acks:Verdict")
+    start = (names.Version(1, 2), "digest", messages.Level.READY, messages.Outcome.OK)
+    serials, epoch = objects.SerialNumbers(names.Serial(1, 7)), names.Epoch(3, 4)
+    verdict = verdict_type(*start, "code", "detail", (), serials, "ca")
+    assert verdict == verdict_type(*start, code="code", detail="detail", holds=serials, issuer="ca")
+    ack = verdict.state(epoch)
+    assert ack == messages.AckState(
+        *start, epoch, "code", "detail", holds=serials, issuer="ca", program=program.VERSION, speaks=messages.PROTOCOL
+    )
+    assert (ack.holds, ack.speaks) == (serials, messages.PROTOCOL)

@@ -149,7 +149,7 @@ class Observer:
                 _replicas_to_stop(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
                 restart_policy is not None and restart_policy.is_queued(server),
-                facts.ack is not None and facts.ack.speaks < restart_queue.QUEUED_SINCE,
+                facts.ack is not None and facts.ack.max_protocol < restart_queue.QUEUED_SINCE,
                 _wait_code(ctx, server, facts.ack),
             )
         earlier = tuple(sorted(attribution.already_failing))

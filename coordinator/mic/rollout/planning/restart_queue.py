@@ -297,7 +297,7 @@ class _SchedulingPass:
         granted = self._due.difference(queued)
         cleared = granted.intersection(self._restart_policy.cleared or ())
         asking = [one for one in granted - cleared if self._reasons[one] in {_Reason.TURN, _Reason.KEEP}]
-        asking = [one for one in asking if self._acks[one].speaks >= CLEARED_SINCE]
+        asking = [one for one in asking if self._acks[one].max_protocol >= CLEARED_SINCE]
         if not asking:
             return cleared
         wall = self._ctx.clock.wall()
@@ -355,7 +355,7 @@ def _sites_relay_cannot_see(view: convergence.Convergence, expanded: expansion.E
     unseen = set[str]()
     for server, entry in view.targets.items():
         facts = view.facts[server]
-        is_older = facts.ack is not None and facts.ack.speaks < QUEUED_SINCE
+        is_older = facts.ack is not None and facts.ack.max_protocol < QUEUED_SINCE
         if is_older or (entry.site not in links and not topology.site_relays(expanded, entry.name)):
             unseen.add(entry.site)
         links.setdefault(entry.site, set()).update(facts.links)

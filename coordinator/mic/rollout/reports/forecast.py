@@ -210,7 +210,7 @@ def _servers(ctx: context.RequestContext, idle: Mapping[names.ServerId, int]) ->
                 since if since in ctx.state.records else _probable_revision(ctx, server),
                 idle.get(server, since),
                 view.is_waiting_for_window(server),
-                messages.PROTOCOL if facts.ack is None else facts.ack.speaks,
+                messages.PROTOCOL if facts.ack is None else facts.ack.max_protocol,
                 () if report is None else tuple(one.role for one in report.roles if one.serves),
                 health.has_ever_connected(ctx, server),
                 facts.ack is not None and bool(facts.ack.digest) and facts.ack.digest not in stored,

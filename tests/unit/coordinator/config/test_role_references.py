@@ -186,7 +186,7 @@ def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_rol
 def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_reference() -> None:
     (planned,) = topology.nodes(expansion.expand(document()), N2)
     (before,) = topology.nodes(expansion.expand(document(command=["x"])), N2)
-    for speaks, replaced in ((1, True), (2, False)):
+    for max_protocol, replaced in ((1, True), (2, False)):
         old = node.Node(planned.name)
         old.adopted = True
         old.plan(before)
@@ -197,7 +197,7 @@ def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_refere
                 messages.Level.READY,
                 messages.Outcome.OK,
                 names.Epoch(1, 1),
-                speaks=speaks,
+                max_protocol=max_protocol,
             )
         )
         assert not old.outdated

@@ -38,7 +38,7 @@ async def test_a_gradual_change_warns_about_a_call_to_another_site(callee, optio
 @pytest.mark.parametrize(("options", "warns"), [(two_teams.NIGHT, True), ({"at_once": True}, False)])
 async def test_a_change_with_a_window_warns_about_an_agent_that_does_not_follow_a_call(options, warns):
     teams = await two_teams.Teams().open(source(9000, "shop"))
-    teams.servers["south-a"].speaks = 7
+    teams.servers["south-a"].max_protocol = 7
     await teams.run(4)
     code, response = await teams.apply(source(9001, "shop"), dry_run=True, **options)
     assert code == "", response

@@ -67,7 +67,7 @@ async def test_a_rollout_in_progress_is_an_obstacle():
 
 async def test_an_offline_server_that_is_too_old_for_a_window_causes_only_a_warning():
     chain = await branches.Chain().open()
-    chain.agents["b2"].speaks = 3
+    chain.agents["b2"].max_protocol = 3
     await chain.run(2)
     chain.agents["b2"].line_is_up = False
     await chain.run(2)
@@ -126,7 +126,7 @@ async def test_a_source_that_is_rebuilt_from_a_flat_document_has_no_new_key():
 
 async def teams_with_older_server(server, *changes):
     teams = await two_teams.Teams(secret_world.World()).open(two_teams.source("1", "1", *changes))
-    teams.servers[server].speaks = 7
+    teams.servers[server].max_protocol = 7
     await teams.run(2)
     return teams
 

@@ -189,7 +189,7 @@ async def test_programs_that_can_postpone_their_restart_are_named():
 
 
 async def test_an_older_agent_that_cannot_take_turns_is_named(chain):
-    chain.agents["b1"].speaks = 4
+    chain.agents["b1"].max_protocol = 4
     await chain.run(2)
     planned = await plan(chain, document("v2"), keep=1)
     assert notes(planned, "older_agent") == [["b1"]]

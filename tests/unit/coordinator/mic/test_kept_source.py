@@ -195,7 +195,7 @@ async def test_an_abort_separates_an_urgent_change_from_the_rollout_within_one_p
     await system.settle()
     content = system.state.content
     ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
-    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    system.tree.say(system.servers[1], messages.AckState(*ready, max_protocol=messages.PROTOCOL))
     await system.apply(priced("v2", "7%"), auto_revert=True)
     await system.apply(priced("v2", "9%"), urgent=True)
     await system.ask(base.Verb.STEER, stages.Steer(action="abort", any_kind=True))
@@ -221,7 +221,7 @@ async def test_an_urgent_edit_that_cannot_be_merged_into_the_active_source_is_an
     await system.settle()
     content = system.state.content
     ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
-    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    system.tree.say(system.servers[1], messages.AckState(*ready, max_protocol=messages.PROTOCOL))
     await system.apply(source(note="v2", greeting="{var:note}"), stages=("1", "rest"))
     inlined = msgspec.json.decode(source(greeting="v2"))
     inlined["roles"]["web1"]["params"]["environment"]["TAX"] = "9%"
@@ -237,7 +237,7 @@ async def test_an_abort_warns_if_it_loses_the_source(is_separable):
     await system.settle()
     content = system.state.content
     ready = content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(2, 1)
-    system.tree.say(system.servers[1], messages.AckState(*ready, speaks=messages.PROTOCOL))
+    system.tree.say(system.servers[1], messages.AckState(*ready, max_protocol=messages.PROTOCOL))
     await system.apply(source(note="v2", greeting="{var:note}"), auto_revert=True)
     fix = msgspec.json.decode(source(note="v2", greeting="{var:note}") if is_separable else source(greeting="v2"))
     fix["roles"]["web1"]["params"]["environment"]["TAX"] = "9%"

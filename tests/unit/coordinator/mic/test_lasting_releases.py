@@ -240,7 +240,7 @@ async def test_a_repair_is_evaluated_by_its_own_programs(chain, version, state):
 
 async def run_0_6(chain, *servers):
     for server in servers:
-        chain.agents[server].speaks = 7
+        chain.agents[server].max_protocol = 7
     await chain.run(4)
 
 
@@ -303,7 +303,7 @@ async def test_the_offer_to_an_older_branch_ends_when_the_branch_is_upgraded(cha
     await chain.set_line("b", is_up=True)
     await chain.run(4)
     assert (chain.target.prepared.revision, earlier_revisions(chain)) == (3, [])
-    chain.agents["b1"].speaks = chain.agents["b2"].speaks = 8
+    chain.agents["b1"].max_protocol = chain.agents["b2"].max_protocol = 8
     await chain.fail_over()
     await chain.run(4)
     assert (chain.target.prepared, earlier_revisions(chain)) == (None, [(3, ("b",))])

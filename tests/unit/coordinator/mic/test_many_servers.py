@@ -42,7 +42,7 @@ def shop_on(port):
 async def with_paused_shop(north_protocol=None):
     """The north has switched to the shop's new port, and a pause of the shop holds both applications in the south."""
     teams = await two_teams.Teams().open(source("1", "1", shop_on(9000)))
-    teams.servers["north-a"].speaks = north_protocol or teams.servers["north-a"].speaks
+    teams.servers["north-a"].max_protocol = north_protocol or teams.servers["north-a"].max_protocol
     teams.servers["south-a"].is_online = False
     await teams.change(source("1", "1", shop_on(9001)), **NIGHT)
     await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
@@ -147,7 +147,7 @@ async def test_keep_applies_to_every_queued_server(chain, monkeypatch):
 async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
     monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
     for name in ("d1", "d2"):
-        chain.agents[name].speaks = 7
+        chain.agents[name].max_protocol = 7
     chain.start_s = (20.0, 20.0)
     await chain.change(document("v2"), 24)
     await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
@@ -157,7 +157,7 @@ async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
 
 async def test_an_older_agent_that_does_not_fit_into_the_queue_is_named_in_the_status(chain, monkeypatch):
     for name in ("d1", "d2"):
-        chain.agents[name].speaks = 7
+        chain.agents[name].max_protocol = 7
     listed, omitted = sorted(chain.agents[name].id for name in ("d1", "d2"))
     chain.start_s = (20.0, 20.0)
     await chain.change(document("v2"), 24)
@@ -222,7 +222,7 @@ async def test_every_promoted_standby_is_listed(chain, monkeypatch):
 async def test_an_urgent_fix_is_offered_to_older_agents_site_by_site(chain, monkeypatch):
     monkeypatch.setattr(limits, "EARLY_SERVERS", 2)
     for agent in chain.agents.values():
-        agent.speaks = 7
+        agent.max_protocol = 7
     await chain.run(2)
     ids, targets = sorted(chain.agents[name].id for name in branches.SERVERS), chain.ctx.convergence.targets
     for server, site in zip(ids, "abdabd", strict=True):  # real IDs are random, so sites interleave

@@ -64,7 +64,7 @@ class System(branches.Chain):
         version = effective.version(self.target, pointer)
         epoch = names.Epoch(1, self._acks)
         ack = messages.AckState(version, pointer.digest, Level.ACCEPTED, outcome, epoch, code, "40%", (role,))
-        self.tree.say(self.agents[server].id, msgspec.structs.replace(ack, speaks=messages.PROTOCOL))
+        self.tree.say(self.agents[server].id, msgspec.structs.replace(ack, max_protocol=messages.PROTOCOL))
 
 
 @pytest.fixture

@@ -193,7 +193,7 @@ async def test_a_renamed_site_keeps_its_holds_also_for_the_next_coordinator() ->
             messages.Outcome.OK,
             names.Epoch(1, 9),
         )
-        tree.say(server, messages.AckState(*ready, speaks=messages.PROTOCOL))
+        tree.say(server, messages.AckState(*ready, max_protocol=messages.PROTOCOL))
     await call(world, at, Verb.FREEZE, holds.Freeze(site="north", seconds=3600.0, message="stocktaking"))
     await call(world, at, Verb.MAINTAIN, holds.Maintain(names=("north",), seconds=60.0))
     code, answer = await world.apply(at, builders.modify(rename), skip_frozen=True)

@@ -60,7 +60,7 @@ class System:
         self.tree.ack(self.n1)
         ack = self.mic.ctx.master.convergence.facts[self.n1].ack
         epoch = msgspec.structs.replace(ack.epoch, boot=int(self.world.clock.now))
-        self.tree.say(self.n1, msgspec.structs.replace(ack, speaks=messages.PROTOCOL, epoch=epoch))
+        self.tree.say(self.n1, msgspec.structs.replace(ack, max_protocol=messages.PROTOCOL, epoch=epoch))
 
     async def collect(self):
         await collector.reconcile(self.mic.ctx)

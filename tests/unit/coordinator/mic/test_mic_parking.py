@@ -31,12 +31,12 @@ IC = names.LinkId(77)
 def holding(served: service.Mic, server: names.ServerId, epoch: int) -> messages.AckState:
     """What it says once it holds everything, and a certificate of the newest CA."""
     content = served.ctx.state.content
-    holds = objects.SerialNumbers(
+    serials = objects.SerialNumbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     return messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
+        stored_serials=serials, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
 
 

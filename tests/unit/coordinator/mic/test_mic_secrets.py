@@ -231,7 +231,7 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
             messages.Level.READY,
             messages.Outcome.OK,
             names.Epoch(99, 1),
-            speaks=3,
+            max_protocol=3,
         )
         system.tree.say(system.ids["n2"], old)
         planned = (await plan(system, secret_world.document()))[1]

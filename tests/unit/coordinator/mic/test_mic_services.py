@@ -17,7 +17,7 @@ pytestmark = pytest.mark.anyio
 class System:
     """Two sites, each with a program `shop-SERVER`. Only n1 is connected, and it claims to be another server."""
 
-    async def begin(self, speaks=messages.PROTOCOL):
+    async def begin(self, max_protocol=messages.PROTOCOL):
         self.world = people_world.World()
         self.mic, tree = await self.world.open()
         n1 = await self.world.enroll(self.mic, "n1")
@@ -32,7 +32,7 @@ class System:
         tree.ack(n1)
         ack = self.mic.ctx.master.convergence.facts[n1].ack
         epoch = msgspec.structs.replace(ack.epoch, boot=ack.epoch.boot + 1)
-        tree.say(n1, msgspec.structs.replace(ack, speaks=speaks, epoch=epoch))
+        tree.say(n1, msgspec.structs.replace(ack, max_protocol=max_protocol, epoch=epoch))
         self.mic.ctx.end_grace_period()
         self.tree = tree
         return self
@@ -76,7 +76,7 @@ async def test_a_list_waits_for_a_server_without_a_recent_state():
 
 
 async def test_an_older_server_is_unknown_although_its_ack_says_ready():
-    system = await System().begin(speaks=operations.SERVICES.since - 1)
+    system = await System().begin(max_protocol=operations.SERVICES.since - 1)
     rows, _next = await system.list(services.ListServices(site="north"))
     assert rows == [("north", "n1", role, "unknown") for role in ("shop-n1", "web1")]
 

@@ -149,12 +149,12 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
 def says(served: service.Mic, tree: mic_world.Tree, server: names.ServerId, epoch: int) -> None:
     """Its ServerShell holds everything, and a certificate of the newest CA."""
     content = served.ctx.state.content
-    holds = objects.SerialNumbers(
+    serials = objects.SerialNumbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     state = messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
+        stored_serials=serials, issuer=signing.ca_short_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
     tree.say(server, state)
 

@@ -254,7 +254,7 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chai
 
 
 async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain):
-    chain.agents["b2"].speaks = 3
+    chain.agents["b2"].max_protocol = 3
     await chain.run(2)
     code, problem = await chain.apply(document("v2"), window="22:00-05:00")
     assert (code, problem["detail"].endswith("runs on b2 (0.2.0)")) == ("refused", True)

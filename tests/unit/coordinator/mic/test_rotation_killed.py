@@ -54,7 +54,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
     """What MIC does by itself, again and again, with everybody there."""
     await rotate_keys.sign_with_current_key(served.ctx)
     content = served.ctx.state.content
-    holds = objects.SerialNumbers(
+    serials = objects.SerialNumbers(
         content.numbers.target,
         content.trust.content.serial,
         content.admissions[mic_world.FIRST].content.serial,
@@ -64,7 +64,7 @@ async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
         mic_world.FIRST,
         messages.AckState(
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-            holds=holds, issuer=issuer,
+            stored_serials=serials, issuer=issuer,
         ),
     )  # fmt: skip
     await rotate_keys.retire(served.ctx)

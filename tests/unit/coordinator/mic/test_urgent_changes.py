@@ -93,7 +93,7 @@ async def test_an_urgent_rollback_leaves_the_other_windows_in_force(chain):
 
 
 async def test_an_urgent_change_is_rejected_for_a_server_of_release_0_3_0(chain):
-    chain.agents["b2"].speaks = 4
+    chain.agents["b2"].max_protocol = 4
     await chain.change(document("v2"), 10, window=NIGHT)
     assert (await chain.apply(document("v2", change=FIX), urgent=True))[0] == "refused"
     await chain.change(document("v2", change=with_shops(a="fix")), urgent=True)

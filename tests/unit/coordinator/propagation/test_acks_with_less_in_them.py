@@ -17,9 +17,9 @@ WHOLE = messages.AckState(
     names.Epoch(2, 7),
     roles=(ROLE,),
     program="0.2.0",
-    speaks=messages.PROTOCOL,
+    max_protocol=messages.PROTOCOL,
 )
-BY_RELEASED = msgspec.structs.replace(WHOLE, program="", speaks=1)
+BY_RELEASED = msgspec.structs.replace(WHOLE, program="", max_protocol=1)
 
 
 def active_convergence() -> convergence.Convergence:

@@ -16,7 +16,7 @@ def test_a_stale_server_fails_the_rollout_unless_it_keeps_a_newer_revision(seq, 
     view.activate(ROLLOUT, VERSION, DIGEST, {name: convergence.TargetServer(name, name) for name in ("hq", "b1")}, 0.0)
     ready = (messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1))
     held = objects.SerialNumbers(target=names.Serial(1, seq))
-    late = messages.AckState(names.Version(1, 5), names.Digest("e"), *ready, code=messages.STALE, holds=held)
+    late = messages.AckState(names.Version(1, 5), names.Digest("e"), *ready, code=messages.STALE, stored_serials=held)
     view.row(1, messages.Row("hq", True, messages.AckState(VERSION, DIGEST, *ready)), 1.0)
     view.row(2, messages.Row("b1", True, late), 1.0)
     assert view.facts["b1"].sync is convergence.Sync.STALE

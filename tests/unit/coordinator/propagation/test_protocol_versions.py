@@ -113,9 +113,9 @@ def test_the_hello_is_valid_in_protocol_1() -> None:
     trust = mirror.SignedTrust(b"", handshake.signing.TrustBody(0, 0, (), ()))
     reported = handshake.hello(me, 1, mirror.Content(trust), STATE)
     assert reported.protocol <= 2, "what a program of protocol 1 accepts"
-    assert (reported.speaks, bool(reported.program)) == (messages.PROTOCOL, True)
+    assert (reported.max_protocol, bool(reported.program)) == (messages.PROTOCOL, True)
     assert versions.incompatibility_reason(reported) == ""
-    assert "supported: 1 to" in versions.incompatibility_reason(msgspec.structs.replace(reported, speaks=0))
+    assert "supported: 1 to" in versions.incompatibility_reason(msgspec.structs.replace(reported, max_protocol=0))
     assert versions.negotiate(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 

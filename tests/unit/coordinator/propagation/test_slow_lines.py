@@ -19,11 +19,13 @@ def frames(outputs):
     return [output.frame for output in outputs if isinstance(output, events.Send)]
 
 
-def metered_parent(kind=IC, speaks=messages.PROTOCOL):
+def metered_parent(kind=IC, max_protocol=messages.PROTOCOL):
     parent = test_propagation_children.Parent().publisher
     parent.metered.intervals_s = {names.ServerName("s1"): 30}
     cluster = test_propagation_children.CLUSTER
-    hello = messages.Hello(messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, speaks)
+    hello = messages.Hello(
+        messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, max_protocol
+    )
     parent.handle(events.ChildConnected(LINK, names.ServerId("one")), 0.0)
     parent.handle(events.FrameReceived(LINK, hello), 0.0)
     return parent
@@ -35,7 +37,7 @@ def announcements(parent, seconds):
     for second in seconds:
         parent.handle(events.SlowFrameArriving(LINK), float(second))
         for beat in frames(parent.handle(events.Tick(), float(second))):
-            announced[second] = beat.told
+            announced[second] = beat.seq_or_interval
     return announced
 
 
@@ -60,9 +62,9 @@ def test_an_idle_relay_of_a_metered_site_gets_one_heartbeat_per_interval():
     }
 
 
-@pytest.mark.parametrize(("kind", "speaks"), [(IC, 1), (IC, 3), (messages.ChildKind.SHELL, messages.PROTOCOL)])
-def test_relays_of_earlier_releases_and_server_agents_keep_the_usual_heartbeats(kind, speaks):
-    parent = metered_parent(kind, speaks)
+@pytest.mark.parametrize(("kind", "max_protocol"), [(IC, 1), (IC, 3), (messages.ChildKind.SHELL, messages.PROTOCOL)])
+def test_relays_of_earlier_releases_and_server_agents_keep_the_usual_heartbeats(kind, max_protocol):
+    parent = metered_parent(kind, max_protocol)
     assert announcements(parent, range(50)) == dict.fromkeys(range(0, 50, 2), 0)
     assert disconnected_at(parent, range(50, 100)) == 49 + limits.SILENT_S + 1
 

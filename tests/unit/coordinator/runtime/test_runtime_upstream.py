@@ -24,14 +24,18 @@ def content() -> mirror.Content:
     return bootstrap.verify_seed(made, mic_world.CLUSTER)
 
 
-def linked(held: mirror.Content, speaks: int = messages.PROTOCOL) -> tuple[mic_client.ClientMachine, list[object]]:
+def linked(
+    held: mirror.Content, max_protocol: int = messages.PROTOCOL
+) -> tuple[mic_client.ClientMachine, list[object]]:
     me = subscriber.Me(mic_world.CLUSTER, messages.ChildKind.WS, "ws1", mic_world.FIRST)
     asker = mic_client.ClientMachine(me, held)
     outputs: list[object] = [*asker.follow((PARENT,), 0.0)]
     (dialled,) = [one for one in outputs if isinstance(one, events.Dial)]
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
-    welcome = messages.Welcome(messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, speaks=speaks)
+    welcome = messages.Welcome(
+        messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, max_protocol=max_protocol
+    )
     outputs += asker.handle(events.FrameReceived(LINK, welcome), 0.2)
     return asker, outputs
 
@@ -82,7 +86,7 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
 
 
 @pytest.mark.parametrize(
-    ("speaks", "most"),
+    ("max_protocol", "most"),
     [
         (1, limits.REQUESTS_IN_FLIGHT),
         (2, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
@@ -90,8 +94,10 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
         (8, limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS),
     ],
 )
-def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(speaks: int, most: int) -> None:
-    asker, _ = linked(content(), speaks)
+def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(
+    max_protocol: int, most: int
+) -> None:
+    asker, _ = linked(content(), max_protocol)
     sent = [asker.ask(number, "kv.watch", b"x", 1.0) for number in range(most + 1)]
     assert all(isinstance(one, events.Send) for (one,) in sent[:most])
     assert sent[most] == (requests.Answered(most, requests.BUSY, b""),)

@@ -40,9 +40,9 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
         state = messages.AckState(
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
         )
-        tree.say(server, msgspec.structs.replace(state, speaks=1))
+        tree.say(server, msgspec.structs.replace(state, max_protocol=1))
         assert await shared_level.servers_blocking_upgrade(served.ctx) == ("n1",)
-        tree.say(server, msgspec.structs.replace(state, epoch=names.Epoch(1, 2), speaks=messages.PROTOCOL))
+        tree.say(server, msgspec.structs.replace(state, epoch=names.Epoch(1, 2), max_protocol=messages.PROTOCOL))
         assert await shared_level.servers_blocking_upgrade(served.ctx) == ()
         assert await shared_level.raise_level_if_unblocked(served.ctx, raise_level) == 3
 

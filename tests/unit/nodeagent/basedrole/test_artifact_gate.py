@@ -87,8 +87,13 @@ def test_a_rollback_during_the_download_restarts_nothing():
 )
 def test_a_server_fails_only_if_its_download_needs_an_operator(waits, download, outcome, code):
     pending = messages.RoleAck(SHOP, messages.Level.ACCEPTED, messages.Outcome.OK, messages.ARTIFACT_PENDING)
-    verdict = acks.AckContent(
-        names.Version(1, 2), "", messages.Level.ACCEPTED, messages.Outcome.OK, roles=(pending,) * waits
+    verdict = messages.AckState(
+        names.Version(1, 2),
+        "",
+        messages.Level.ACCEPTED,
+        messages.Outcome.OK,
+        messages.NO_EPOCH,
+        roles=(pending,) * waits,
     )
     verdict = acks.with_downloads(verdict, {SHOP: download})
     assert (verdict.outcome, verdict.code, verdict.detail[-3:]) == (outcome, code, "40%")

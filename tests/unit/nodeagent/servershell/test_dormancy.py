@@ -6,7 +6,7 @@ import pytest
 from coordinator import effects, names
 from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks, events
+from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
 
 NAME = names.NodeName("backup@10.0.0.1")
@@ -44,10 +44,15 @@ class Server:
         return spawn and spawn.resumes
 
     def report(self, level, outcome=messages.Outcome.OK):
-        verdict = acks.AckContent(
-            self.version, "digest", level, outcome, roles=(messages.RoleAck("backup", level, outcome),)
+        verdict = messages.AckState(
+            self.version,
+            "digest",
+            level,
+            outcome,
+            messages.NO_EPOCH,
+            roles=(messages.RoleAck("backup", level, outcome),),
         )
-        self.workers.nodes[NAME].update_ack(verdict.state(names.Epoch(1, 1)))
+        self.workers.nodes[NAME].update_ack(verdict.for_sending(names.Epoch(1, 1)))
 
     def ask_to_leave(self):
         return self.workers.handle_event(events.JobsIdle(NAME), 0.0)
@@ -108,7 +113,7 @@ def test_a_revision_that_concerns_the_job_starts_its_process_from_scratch(change
 
 def test_a_process_of_an_older_release_or_with_a_warning_stays():
     old, warned = Server(), Server()
-    old.workers.nodes[NAME].speaks = 4
+    old.workers.nodes[NAME].max_protocol = 4
     ack = warned.workers.nodes[NAME].ack
     roles = (msgspec.structs.replace(ack.roles[0], code="time_zone_unknown"),)
     warned.workers.nodes[NAME].update_ack(msgspec.structs.replace(ack, roles=roles))

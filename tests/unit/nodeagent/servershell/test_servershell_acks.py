@@ -13,7 +13,7 @@ VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
 
 
-def verdict_after_acks(workers: node_set.WorkerSet, **problems: tuple[object, ...]) -> acks.AckContent:
+def verdict_after_acks(workers: node_set.WorkerSet, **problems: tuple[object, ...]) -> messages.AckState:
     """Every node has reported its roles as ready, except for these."""
     for one in workers.nodes.values():
         reported = tuple(messages.RoleAck(name, *problems.get(name, READY)) for name in one.roles)  # type: ignore[arg-type]

@@ -46,20 +46,22 @@ def test_a_heartbeat_does_not_scan_all_workers(made: cluster.Cluster, monkeypatc
     assert cluster.hear(shell, LINK, messages.Heartbeat(b"", made.content.numbers, 0)) == ()
 
 
-@pytest.mark.parametrize(("speaks", "is_offered"), [(3, False), (4, True)])
-def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, speaks, is_offered):
+@pytest.mark.parametrize(("max_protocol", "is_offered"), [(3, False), (4, True)])
+def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, max_protocol, is_offered):
     body = model.canonical(msgspec.structs.replace(cluster.document(), keys=model.Keys(publish=("flags/",))))
     record, target = made.pair(2, model.digest(body), len(body))
     shell = made.shell()
     shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
-    cluster.come(shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, speaks=speaks), 1.0)
+    cluster.come(
+        shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, max_protocol=max_protocol), 1.0
+    )
     shell.verifier.bodies.add(model.digest(body), body)
     shell.verifier.content = shell.content.with_objects((record, target))
     outputs = (*shell._on_content_changed(2.0), *shell.handle(events.Tick(), 2.0))
     verdict = shell._build_ack()
     assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
     assert verdict.code == ("" if is_offered else "old_worker")
-    assert verdict.workers == (messages.OldWorker(cluster.NODE, speaks),)
+    assert verdict.workers == (messages.OldWorker(cluster.NODE, max_protocol),)
     assert signals(list(outputs)) == []
 
 

@@ -60,7 +60,7 @@ def draining(workers, role):
     item = next(item for name, item in workers.nodes.items() if name.startswith(role))
     roles = (messages.RoleAck(role, messages.Level.ACCEPTED, messages.Outcome.OK, long_stops.DRAINING),)
     state = (names.NO_VERSION, "", messages.Level.ACCEPTED, messages.Outcome.OK, names.Epoch(1, 1))
-    item.on_connected(1, messages.AckState(*state, roles=roles, speaks=messages.PROTOCOL))
+    item.on_connected(1, messages.AckState(*state, roles=roles, max_protocol=messages.PROTOCOL))
     return item
 
 

@@ -5,7 +5,6 @@ import pytest
 from coordinator import names
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import acks
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.upgrades.upgrade import Failure, ProbationBaseline, Reachability, State
 
@@ -49,8 +48,8 @@ def test_a_line_that_fails_during_probation_is_not_held_against_the_version():
     ],
 )
 def test_a_server_is_ready_only_with_a_proven_version_but_its_roles_count_as_ready(state, expected):
-    ready = acks.AckContent(names.Version(1, 2), "digest", Level.READY, Outcome.OK)
+    ready = messages.AckState(names.Version(1, 2), "digest", Level.READY, Outcome.OK, messages.NO_EPOCH)
     shop = messages.RoleAck("shop", Level.READY, Outcome.OK)
     verdict = upgrade.adjust_ack(ready, upgrade.Progress("x86_64-3.11", state), "2", [shop])
     assert (verdict.level, verdict.outcome, verdict.code) == expected
-    assert role_states.unready_roles(verdict.state(names.Epoch(1, 1))) == frozenset()
+    assert role_states.unready_roles(verdict) == frozenset()
