@@ -87,6 +87,7 @@ class Session:
         self._connect = connect
         self._catalogue = catalogue
         self._line = 0
+        self._connected: contexts.Context | None = None
 
     @property
     def colour(self) -> bool:
@@ -247,7 +248,9 @@ class Session:
         """Return an API client for `system`. By default, use the system that the options, the environment variables
         or the current context select. Raises `UsageError` if no system is configured.
         """
-        return _NotifyingClient(self._connect(system or self.system()), self)
+        system = system or self.system()
+        self._connected = self._connected or system
+        return _NotifyingClient(self._connect(system), self)
 
     def learn(self, url: str) -> None:
         """Add a new address of the system to the context that is in use, and tell the user. Do nothing if the user
@@ -261,6 +264,7 @@ class Session:
             context = known.contexts.get(name)
             if context is None or url in context.own_servers:
                 return known
+            context = known_addresses.with_cached(contexts.path(self.environment), name, context)
             updated = known_addresses.with_moved(context, url, self.announced)
             return contexts.Contexts(known.current, {**known.contexts, name: updated})
 
@@ -272,6 +276,15 @@ class Session:
             )
         else:
             self.message(f"the system is moving to {url}; that address has been added to the context")
+
+    def save_addresses(self) -> None:
+        """Save the learned addresses in the context with which the command has connected. A command that only reads
+        must not do this.
+        """
+        if isinstance(self._connected, contexts.StoredContext):
+            reason = known_addresses.save_in_context(self._connected, self.announced)
+            if reason and self.terminal:
+                self.message(f"note: the addresses of the web roles were not saved in the context: {reason}")
 
     @property
     def compatible(self) -> bool:

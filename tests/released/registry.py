@@ -125,7 +125,7 @@ from tiercast.api import (
 )
 from tiercast.api import frames as direct_frames
 from tiercast.common import settings
-from tiercast.connection import api_client, contexts, https
+from tiercast.connection import address_cache, api_client, contexts, https
 
 
 class Format(NamedTuple):
@@ -431,6 +431,7 @@ EXAMPLES: dict[str, Any] = {
 
 NOT_STORED = {
     "in memory only": (login_limits.SavedLimits, port.CommitPoint, contexts.StoredContext),
+    "a cache that counts as empty if it cannot be read": (address_cache._Entry,),
     "part of a request": (stages.Options,),
     "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.LegacySummaries,),

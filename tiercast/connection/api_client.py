@@ -98,7 +98,7 @@ class Answer(msgspec.Struct, frozen=True):
     announced: str = ""
     """The addresses of the web roles, separated by commas, if the server has announced them."""
     unsaved_reason: str = ""
-    """Why those addresses could not be saved in the context, or an empty string."""
+    """Why those addresses could not be saved in the cache, or an empty string."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that

@@ -69,7 +69,7 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 
 
 class StoredContext(Context, frozen=True, kw_only=True):
-    """A context whose addresses come from a file, in which a client therefore saves the addresses that it learns."""
+    """A context whose addresses come from a file, beside which a client caches the addresses that it learns."""
 
     place: pathlib.Path
     name: str

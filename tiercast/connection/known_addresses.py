@@ -1,16 +1,16 @@
 """Keeps the addresses of one system, and the order in which a client tries them.
 
 - The user's own addresses come first, and are never removed.
-- The learned addresses are those that a verified web role announced last. If the addresses come from a context, the
-  context is kept current too, provided that this user may write its file.
+- The learned addresses are those that a verified web role announced last. If the addresses come from a context, they
+  are kept in the `address_cache`. A client never writes the contexts file.
 - An address that has failed is tried last.
 """
 
 import contextlib
 import math
 import os
+import pathlib
 import stat
-import threading
 from collections.abc import Iterable
 
 import msgspec
@@ -18,7 +18,7 @@ import msgspec
 from tiercast import errors
 from tiercast.common import clock as clocks
 from tiercast.common import endpoints, limits
-from tiercast.connection import contexts
+from tiercast.connection import address_cache, contexts
 
 LEARNED = 32  # bounds the time that a request can spend on addresses that the user has not chosen
 RETURN_S = 300.0
@@ -61,6 +61,48 @@ def with_moved(context: contexts.Context, url: str, announced: str) -> contexts.
     return context.with_servers((url, *(one for one in own if one != url)), learned)
 
 
+def with_cached(place: pathlib.Path, name: str, stored: contexts.Context) -> contexts.Context:
+    """Return the context `name` of the contexts file at `place`, with the addresses that were learned last."""
+    cached = address_cache.read(place, name, stored)
+    is_usable = cached is not None and len(parse_valid(cached)) == len(cached)
+    return stored.with_servers(stored.own_servers, cached or ()) if is_usable else stored
+
+
+def save_in_context(context: contexts.StoredContext, announced: str) -> str:
+    """Save the learned addresses in the contexts file, which users copy to other machines. `announced` is the last
+    announcement of a web role, if there was one. Return why the addresses were not saved, or an empty string.
+    """
+
+    def updated(known: contexts.Contexts) -> contexts.Contexts:
+        stored = known.contexts.get(context.name)
+        # The command may have followed a move of the API, which adds an own address.
+        if stored is None or stored.ca != context.ca or not set(context.own_servers) <= set(stored.own_servers):
+            return known
+        addresses = KnownAddresses(with_cached(context.place, context.name, stored), clocks.SystemClock())
+        addresses.learn(announced)
+        current = stored.with_servers(stored.own_servers, addresses.learned_urls)
+        return msgspec.structs.replace(known, contexts={**known.contexts, context.name: current})
+
+    try:
+        if updated(known := contexts.read(context.place)) != known:
+            if not _is_own_file(context.place) or not context.place.stat().st_mode & stat.S_IWUSR:
+                return f"{context.place} is read-only or belongs to another user"
+            contexts.change(context.place, updated)
+    except (errors.UsageError, errors.InUseError, OSError):
+        return f"{context.place} cannot be updated"
+    return ""
+
+
+def _find_stored(context: contexts.StoredContext, known: contexts.Contexts) -> contexts.Context | None:
+    """Return a context as its file has it, unless the user has pointed it to another system or other addresses."""
+    stored = known.contexts.get(context.name)
+    return stored if stored and (stored.ca, stored.own_servers) == (context.ca, context.own_servers) else None
+
+
+def _is_own_file(place: pathlib.Path) -> bool:
+    return not hasattr(os, "geteuid") or place.stat().st_uid == os.geteuid()
+
+
 class KnownAddresses:
     """The addresses of one client. Threads may share an instance."""
 
@@ -69,11 +111,14 @@ class KnownAddresses:
         self._own = list(dict.fromkeys(map(parse, context.own_servers)))
         self._learned = self._without_own(context.learned_servers)
         self._failed_at: dict[Server, float] = {}
-        self._is_saving = threading.Lock()
         self.announced = ""
         """The last announcement of a web role."""
         self.unsaved_reason = ""
-        """Why the context does not have the learned addresses, or an empty string."""
+        """Why the cache does not have the learned addresses, or an empty string."""
+
+    @property
+    def learned_urls(self) -> list[str]:
+        return list(map(_to_url, self._learned))
 
     def in_order(self) -> list[Server]:
         """Return the addresses in the order in which the next request should try them."""
@@ -98,7 +143,7 @@ class KnownAddresses:
     def follow_move(self, url: str) -> None:
         """Add the address to which a web role has moved. Raises `UsageError` if the address is invalid."""
         if parse(url) not in self._own:
-            current = self._context.with_servers(list(map(_to_url, self._own)), list(map(_to_url, self._learned)))
+            current = self._context.with_servers(list(map(_to_url, self._own)), self.learned_urls)
             moved = with_moved(current, url, self.announced)
             self._own = parse_valid(moved.own_servers)
             self._learned = self._without_own(moved.learned_servers)
@@ -120,46 +165,28 @@ class KnownAddresses:
     def _without_own(self, urls: Iterable[str]) -> list[Server]:
         return [server for server in parse_valid(urls) if server not in self._own][:LEARNED]
 
-    def _stored(self, known: contexts.Contexts) -> contexts.Context | None:
-        """Return this client's context, unless the user has since pointed it to another system or other addresses."""
-        assert isinstance(self._context, contexts.StoredContext)
-        stored = known.contexts.get(self._context.name)
-        is_same = stored and (stored.ca, stored.own_servers) == (self._context.ca, self._context.own_servers)
-        return stored if is_same else None
-
     def _reload(self) -> None:
-        """Add the addresses that other clients have saved in the context since this client last got a response."""
-        if isinstance(self._context, contexts.StoredContext):
+        """Add the addresses that other clients have saved since this client last got a response."""
+        if isinstance(context := self._context, contexts.StoredContext):
             with contextlib.suppress(errors.UsageError):
-                if stored := self._stored(contexts.read(self._context.place)):
-                    learned = self._without_own((*map(_to_url, self._learned), *stored.learned_servers))
+                if stored := _find_stored(context, contexts.read(context.place)):
+                    saved = with_cached(context.place, context.name, stored).learned_servers
+                    learned = self._without_own((*self.learned_urls, *saved))
                     if learned != self._learned:
                         self._learned, self.announced = learned, ""
 
     def _save(self) -> None:
-        """Save the learned addresses in the context. A request never waits for the file, and never fails for it."""
-        context = self._context
-        if not isinstance(context, contexts.StoredContext) or not self._is_saving.acquire(blocking=False):
+        """Save the learned addresses in the cache. A request never waits for a lock, and never fails for the cache."""
+        if not isinstance(context := self._context, contexts.StoredContext):
             return
-
-        def updated(known: contexts.Contexts) -> contexts.Contexts:
-            if (stored := self._stored(known)) is None:
-                return known
-            current = stored.with_servers(stored.own_servers, list(map(_to_url, self._learned)))
-            return msgspec.structs.replace(known, contexts={**known.contexts, context.name: current})
-
+        self.unsaved_reason = ""
         try:
-            status = context.place.stat()
-            if status.st_uid != os.geteuid() or not status.st_mode & stat.S_IWUSR:
-                self.unsaved_reason = f"{context.place} is read-only or belongs to another user"
-            else:
-                contexts.change(context.place, updated, wait_s=0.0)
-        except errors.InUseError:
-            pass  # another command is changing the file, and the next client will save the addresses
-        except (errors.UsageError, OSError):
-            self.unsaved_reason = f"{context.place} cannot be updated"
-        finally:
-            self._is_saving.release()
+            if not _is_own_file(context.place):  # its owner could not replace what this user would write
+                self.unsaved_reason = f"{context.place} belongs to another user"
+            elif stored := _find_stored(context, contexts.read(context.place)):
+                address_cache.write(context.place, context.name, stored, self.learned_urls)
+        except (errors.UsageError, OSError, ValueError):
+            self.unsaved_reason = f"{address_cache.folder_of(context.place)} cannot be written"
 
 
 def _to_url(server: Server) -> str:

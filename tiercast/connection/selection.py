@@ -7,7 +7,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import redaction, settings
-from tiercast.connection import contexts, dev_servers, pem
+from tiercast.connection import contexts, dev_servers, known_addresses, pem
 
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
 
@@ -36,7 +36,7 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     known = contexts.read(place)
     name = name or known.current
     if name in known.contexts:
-        stored = known.contexts[name]
+        stored = known_addresses.with_cached(place, name, known.contexts[name])
         return contexts.StoredContext(stored.server, stored.ca, stored.token, place=place, name=name)
     if not (known.contexts or name or server) and (found := dev_servers.find(place)):
         return found

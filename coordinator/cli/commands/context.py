@@ -10,7 +10,7 @@ from coordinator.cli.output import printing
 from coordinator.host import command_group
 from tiercast import errors
 from tiercast.api import base
-from tiercast.connection import api_client, contexts, pem
+from tiercast.connection import address_cache, api_client, contexts, known_addresses, pem
 
 CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
 
@@ -57,7 +57,7 @@ def context() -> None:
 def list_contexts(form: str) -> int:
     """List all contexts, without their tokens."""
     console = session.current()
-    known = contexts.read(contexts.path(console.environment))
+    known = _read_with_cached_addresses(console)
     plain = [
         {"name": name, "current": name == known.current, "servers": list(item.own_servers)}
         | ({"learned": list(item.learned_servers)} if item.learned_servers else {})
@@ -75,6 +75,13 @@ def list_contexts(form: str) -> int:
         ]
         console.say_coloured(printing.table((" ", "NAME", "SERVERS"), rows))
     return exits.Exit.OK
+
+
+def _read_with_cached_addresses(console: session.Session) -> contexts.Contexts:
+    place = contexts.path(console.environment)
+    known = contexts.read(place)
+    current = {name: known_addresses.with_cached(place, name, item) for name, item in known.contexts.items()}
+    return contexts.Contexts(known.current, current)
 
 
 def _format_servers(known: contexts.Context) -> str:
@@ -116,6 +123,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     for server in servers:
         https.parse_address(server)
     _update_context(console, chosen, server=servers)
+    address_cache.remove(contexts.path(console.environment), chosen)
     console.message(f"context {chosen} now connects to {', '.join(servers)}")
     return exits.Exit.OK
 
@@ -162,7 +170,7 @@ def _select_context(console: session.Session, name: str) -> tuple[str, contexts.
     """Return the name and the settings of the context `name`, or of the current context if `name` is empty. Raises
     `UsageError` if the context does not exist.
     """
-    known = contexts.read(contexts.path(console.environment))
+    known = _read_with_cached_addresses(console)
     chosen = name or known.current
     return chosen, _require_context(known, chosen)
 
@@ -181,11 +189,14 @@ def _require_context(known: contexts.Contexts, name: str) -> contexts.Context:
 def _update_context(console: session.Session, chosen: str, **changes: object) -> None:
     """Update fields of the context named `chosen` in the contexts file.
 
-    The file is read again first, because another command may have stored a token in the meantime.
+    The file is read again first, because another command may have stored a token in the meantime. The cached addresses
+    move into the file, because the cache does not count for another CA.
     """
+    place = contexts.path(console.environment)
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
-        updated = msgspec.structs.replace(_require_context(known, chosen), **changes)
+        current = known_addresses.with_cached(place, chosen, _require_context(known, chosen))
+        updated = msgspec.structs.replace(current, **changes)
         return msgspec.structs.replace(known, contexts={**known.contexts, chosen: updated})
 
-    contexts.change(contexts.path(console.environment), changed)
+    contexts.change(place, changed)

@@ -83,6 +83,7 @@ def login(  # noqa: PLR0913 one parameter per option
         answer = _login_with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
     issued = answer.as_(people.Issued)
     _store_token(console, context, issued.token)
+    console.save_addresses()
     plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
     structured = printing.format_structured(form, msgspec.json.encode(plain))
     if structured is not None:

@@ -12,7 +12,7 @@ from coordinator.host import disk
 from tiercast import errors
 from tiercast.api import people
 from tiercast.common import atomic_file
-from tiercast.connection import contexts
+from tiercast.connection import contexts, known_addresses
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
 _CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"
@@ -72,7 +72,7 @@ def load_context(folder: pathlib.Path) -> contexts.Context:
             f"{folder} is incomplete: either {CERTIFICATE} is missing, or {CONTEXTS} has no current context",
             hint=_CREATE_HINT,
         )
-    return known.contexts[known.current]
+    return known_addresses.with_cached(folder / CONTEXTS, known.current, known.contexts[known.current])
 
 
 def replace(folder: pathlib.Path, renewed: people.Renewed) -> None:

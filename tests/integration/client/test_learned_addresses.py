@@ -1,9 +1,10 @@
 """Clients learn the addresses of the web roles. The web roles are real, and answer from a table."""
 
+import concurrent.futures
 import contextlib
-import fcntl
 import functools
 import json
+import os
 
 import anyio.to_thread
 import pytest
@@ -16,7 +17,7 @@ from tests.support import conditions, fake_mic, terminal
 from tiercast import direct, errors
 from tiercast.api import base
 from tiercast.common import clock
-from tiercast.connection import api_client, contexts, https, known_addresses, selection
+from tiercast.connection import address_cache, api_client, contexts, https, known_addresses, selection
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -65,7 +66,24 @@ class Cluster:
 
     @property
     def context(self):
+        return selection.select_context({contexts.VARIABLE: str(self.place)})
+
+    @property
+    def saved(self):
         return contexts.read(self.place).contexts["test"]
+
+    @property
+    def cache(self):
+        return address_cache.folder_of(self.place)
+
+    async def run(self, *words, stdin=b""):
+        console = terminal.Terminal(self.place.parent)
+        console.environment[contexts.VARIABLE] = str(self.place)
+        with contextlib.ExitStack() as stack:
+            console._connect = lambda system: stack.enter_context(contextlib.closing(https.HttpsClient(system)))
+            done = await anyio.to_thread.run_sync(functools.partial(console.run, *words, stdin=stdin))
+        assert done.exit == 0, done.stderr
+        return done
 
 
 @pytest.fixture
@@ -91,9 +109,23 @@ async def test_a_new_client_uses_an_address_that_an_earlier_one_has_learned(thre
     assert await responder(cluster.client()) == b.url
 
 
-async def test_the_file_keeps_the_keys_and_the_form_of_address_that_earlier_releases_read(three):
+async def test_commands_that_only_read_leave_the_contexts_file_and_list_the_cached_addresses(three):
     cluster, a, b, c = three
-    await responder(cluster.client())
+    before = cluster.place.read_bytes(), cluster.place.stat().st_ino
+    for words in (["whoami"], ["status"], ["history"], ["apply", "1", "--dry-run"]):
+        await cluster.run(*words)
+    assert (cluster.place.read_bytes(), cluster.place.stat().st_ino) == before
+    (listed,) = (await cluster.run("context", "list", "-o", "json")).json()
+    assert (listed["servers"], listed["learned"]) == ([a.url], [b.url, c.url])
+
+
+@pytest.mark.parametrize("has_cache", [True, False])
+@pytest.mark.parametrize("words", ["login ada --password-stdin", "apply 1 --yes"])
+async def test_login_and_apply_save_the_addresses_in_the_form_that_earlier_releases_read(three, words, has_cache):
+    cluster, a, b, c = three
+    if not has_cache:
+        cluster.cache.touch()
+    await cluster.run(*words.split(), stdin=b"a long password\n")
     written = json.loads(cluster.place.read_text())["contexts"]["test"]
     assert written.keys() == {"server", "ca", "token"}
     assert [url.rstrip("/") for url in written["server"]] == [a.url, b.url, c.url]
@@ -180,18 +212,19 @@ async def test_a_rejected_request_learns_nothing(three):
     assert client.addresses.announced == ""
 
 
-@pytest.mark.parametrize("obstacle", ["read-only", "locked", "variables", "deleted"])
-async def test_a_client_that_cannot_save_the_addresses_still_uses_them(three, obstacle):
+@pytest.mark.parametrize("obstacle", ["file in the way", "link", "another user", "variables", "deleted"])
+async def test_a_client_that_cannot_save_the_addresses_still_uses_them(three, obstacle, monkeypatch):
     cluster, a, b, _ = three
     before = cluster.place.read_bytes()
     client = cluster.client(**({selection.SERVER: f" {a.url} ,"} if obstacle == "variables" else {}))
-    with cluster.place.open() as file:
-        {
-            "read-only": functools.partial(cluster.place.chmod, 0o400),
-            "locked": functools.partial(fcntl.flock, file, fcntl.LOCK_EX),
-            "deleted": cluster.place.unlink,
-        }.get(obstacle, int)()
-        await responder(client)
+    {
+        "file in the way": cluster.cache.touch,
+        "link": functools.partial(cluster.cache.symlink_to, cluster.place.parent),
+        "another user": functools.partial(monkeypatch.setattr, os, "geteuid", lambda: os.getuid() + 1),
+        "deleted": cluster.place.unlink,
+    }.get(obstacle, int)()
+    await responder(client)
+    assert not list(cluster.place.parent.rglob("*.json"))
     assert not cluster.place.exists() if obstacle == "deleted" else cluster.place.read_bytes() == before
     await a.runner.cleanup()
     assert await responder(client) == b.url
@@ -217,6 +250,84 @@ async def test_an_idle_client_finds_the_addresses_that_another_one_has_saved(thr
     with pytest.raises(errors.UnreachableError):
         await responder(idle)
     assert await responder(idle) == b.url
+
+
+async def test_apply_leaves_a_read_only_file_and_the_cache_still_works(three):
+    cluster, a, b, c = three
+    cluster.place.chmod(0o400)
+    await cluster.run("apply", "1", "--yes")
+    assert (cluster.saved.servers, cluster.context.servers) == ((a.url,), (a.url, b.url, c.url))
+
+
+async def test_the_newer_of_the_file_and_the_cache_decides(three):
+    cluster, a, b, c = three
+    contexts.write_context(cluster.place, "test", [a.url, f"{b.url}//"], cluster.ca.ca_pem, "token")
+    cluster.announced = [a, c]
+    await responder(cluster.client())
+    assert (cluster.saved.learned_servers, cluster.context.learned_servers) == ((b.url,), (c.url,))
+    contexts.write_context(cluster.place, "test", [a.url, "https://newer//"], cluster.ca.ca_pem, "token")
+    assert cluster.context.learned_servers == ("https://newer",)
+
+
+@pytest.mark.parametrize("difference", ["CA", "address", "name"])
+async def test_the_cache_of_another_system_is_not_used(three, difference):
+    cluster, a, _, _ = three
+    await responder(cluster.client())
+    (entry,) = cluster.cache.glob("*.json")
+    ca = authority.create_authority("other", now()) if difference == "CA" else cluster.ca
+    name, url = "other" if difference == "name" else "test", "https://other" if difference == "address" else a.url
+    contexts.write_context(cluster.place, name, url, ca.ca_pem, "token")
+    entry.rename(address_cache._entry_path(cluster.place, name))
+    assert cluster.context.servers == (url,)
+    assert known_addresses.save_in_context(cluster.context, "") == ""
+    assert contexts.read(cluster.place).contexts[name].server == url
+
+
+async def test_a_command_does_not_save_its_addresses_in_a_context_that_was_pointed_elsewhere(three):
+    cluster, a, b, c = three
+    connected = cluster.context
+    cluster.set_context(c)
+    known_addresses.save_in_context(connected, f"{a.url},{b.url}")
+    assert cluster.saved.servers == (c.url,)
+
+
+async def test_a_damaged_cache_is_ignored_and_replaced(three):
+    cluster, a, b, c = three
+    await responder(cluster.client())
+    (entry,) = cluster.cache.glob("*.json")
+    whole = entry.read_bytes()
+    for damaged in (b"", whole[:-9], b"\xff\0" * 9, b'{"x":' + b"[" * 99_999, whole.replace(b.url.encode(), b"a://")):
+        entry.write_bytes(damaged)
+        assert cluster.context.servers == (a.url,)
+        await responder(cluster.client())
+        assert cluster.context.servers == (a.url, b.url, c.url)
+
+
+def test_concurrent_writers_always_leave_a_whole_entry(tmp_path):
+    place, stored = tmp_path / "contexts.yaml", contexts.Context("https://a")
+    place.touch()
+    lists = [("https://b",) * count for count in range(1, 9)]
+
+    def write_and_read(learned):
+        address_cache.write(place, "test", stored, learned)
+        return address_cache.read(place, "test", stored)
+
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        assert set(pool.map(write_and_read, lists * 20)) <= set(lists)
+    assert {file.suffix or file.name for file in address_cache.folder_of(place).iterdir()} == {".json", ".gitignore"}
+
+
+async def test_a_new_ca_keeps_the_cached_addresses_and_new_own_addresses_drop_them(three):
+    cluster, a, b, c = three
+    await responder(cluster.client())
+    await cluster.run("context", "servers", a.url)
+    assert cluster.context.servers == (a.url,)
+    await responder(cluster.client())
+    await a.runner.cleanup()
+    both = cluster.place.with_name("ca.pem")
+    both.write_bytes(cluster.ca.ca_pem + authority.create_authority("next", now()).ca_pem)
+    await cluster.run("context", "ca", str(both))
+    assert cluster.context.servers == (a.url, b.url, c.url)
 
 
 @pytest.mark.parametrize(("first", "expected"), [("old", ["new", "old"]), ("proxy", ["proxy", "new"])])

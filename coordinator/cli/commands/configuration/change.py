@@ -129,7 +129,11 @@ class ChangeSubmitter:
             answer = self._retry_as_migration(path, request, named, refused)
         applied = answer.as_(base.Applied)
         done()
-        return self.follow(answer, applied)
+        try:
+            return self.follow(answer, applied)
+        finally:
+            if not self._choice.dry_run:
+                self._console.save_addresses()
 
     def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
