@@ -27,6 +27,7 @@ from tests.released import (
     check_0_5,
     check_0_6,
     check_0_7,
+    check_0_8,
     etcd,
     fixture,
     records,
@@ -35,6 +36,8 @@ from tests.released import (
 )
 
 SHOWN = 12
+NEEDING_ROOT = (check_0_7.NAME, "volume")
+"""The first runs a program as another user. The second listens on fixed ports of every address of its network."""
 PARTS = {
     releases.V0_1.commit: check_0_1.parts,
     releases.V0_2.commit: check_0_2.parts,
@@ -43,6 +46,7 @@ PARTS = {
     releases.V0_5.commit: check_0_5.parts,
     releases.V0_6.commit: check_0_6.parts,
     releases.V0_7.commit: check_0_7.parts,
+    releases.V0_8.commit: check_0_8.parts,
 }
 
 
@@ -72,7 +76,7 @@ def missing_requirement(name: str) -> str:
     """Return what this machine lacks to open a fixture, or an empty string."""
     if name == "etcd" and not etcd.installed():
         return "needs Debian's etcd-server"
-    return "needs root" if name == check_0_7.NAME and os.geteuid() != 0 else ""
+    return "needs root" if name in NEEDING_ROOT and os.geteuid() != 0 else ""
 
 
 def _nothing(_check: fixture.Check) -> None:

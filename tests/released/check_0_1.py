@@ -135,16 +135,17 @@ def people(check: fixture.Check) -> None:
         check.same(wanted, ran.code, f"exit code of whoami with the token {name!r}")
 
 
-def keys(check: fixture.Check) -> None:
-    """Users' keys with their revisions and leases; every acknowledged write."""
+def keys(check: fixture.Check, found: dict[str, Any] | None = None) -> None:
+    """Users' keys with their revisions and leases; every acknowledged write. `found` replaces the manifest's lists."""
+    found = found or check.found
     got = {one["key"]: one for one in check.system.ask("kv", "get", "/kv/", "--prefix")["items"]}
-    for one in check.found["keys"]:
+    for one in found["keys"]:
         check.same(one, got.get(one["key"]), f"key {one['key']}")
     for key, least in check.manifest.get("acknowledged", {}).items():
         if int(got.get(key, {"value": 0})["value"]) < least:
             check.fail(f"{key}: {least} was acknowledged (got {fixture.short(got.get(key))})")
     leases = {one["lease"]: one for one in check.system.ask("kv", "lease", "list")["leases"]}
-    for one in check.found["leases"]:
+    for one in found["leases"]:
         check.same(fixture.without(one, "left_s"), leases.get(one["lease"]), f"lease {one['lease']}")
 
 

@@ -6,7 +6,9 @@ a switchover, a trace, a freeze, a maintenance window, a program's certificate, 
 judged by the current date.
 """
 
+import base64
 import json
+import pathlib
 import socket
 import ssl
 import time
@@ -67,7 +69,7 @@ def history(check: fixture.Check) -> None:
     running.do("audit", "--export", "audit.jsonl")
     audit = [json.loads(line) for line in (running.root / "audit.jsonl").read_text("utf-8").splitlines()]
     check.same(manifest["audit"], audit[: len(manifest["audit"])], "audit")
-    for command, recorded in manifest["said"].items():
+    for command, recorded in manifest.get("said", {}).items():
         output = _output(running, command)
         if isinstance(recorded, list):
             check.same(recorded, output[: len(recorded)], f"`{command}`")
@@ -140,6 +142,16 @@ def programs(check: fixture.Check) -> None:
     check.same(["cache2"], [one["role"] for one in instances if one["does"] == "active"], "the active instance")
 
 
+def read_with_etcd_api(endpoint: str, folder: pathlib.Path, key: str) -> str:
+    """Return the value of a key, as a client with the certificate in `folder` reads it."""
+    tls = ssl.create_default_context(cafile=folder / "ca.pem")
+    tls.load_cert_chain(folder / "cert.pem", folder / "key.pem")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+    body = json.dumps({"key": base64.b64encode(key.encode()).decode()}).encode()
+    with opener.open(f"{endpoint}/v3/kv/range", body, timeout=60) as response:
+        return base64.b64decode(json.load(response)["kvs"][0]["value"]).decode()
+
+
 def certificate(check: fixture.Check) -> None:
     """Until its token expires, a program reads its own keys and no others, also through the etcd API."""
     running, folder = check.system, check.system.root / "files" / "app"
@@ -149,12 +161,8 @@ def certificate(check: fixture.Check) -> None:
         check.same(code, running.run("kv", "get", key, environment=environment).code, f"exit code for {key}")
     if not valid:
         return
-    tls = ssl.create_default_context(cafile=folder / "ca.pem")
-    tls.load_cert_chain(folder / "cert.pem", folder / "key.pem")
-    url = f"https://{check.manifest['servers']['c1']}:2379/v3/kv/range"
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
-    with opener.open(url, b'{"key": "YXBwL2xlYWRlcg=="}', timeout=60) as response:
-        check.same("bjI=", json.load(response)["kvs"][0]["value"], "app/leader through the etcd API")
+    endpoint = f"https://{check.manifest['servers']['c1']}:2379"
+    check.same("n2", read_with_etcd_api(endpoint, folder, "app/leader"), "app/leader through the etcd API")
     running.do("admin", "token", "renew", folder)
 
 

@@ -119,7 +119,7 @@ def change(check: fixture.Check) -> None:
     _shops_start(check, "new,")
 
 
-def restore(check: fixture.Check) -> None:
+def restore_head_office(check: fixture.Check) -> None:
     """The archive alone brings back the head office, while the branch is off."""
     running = check.system
     running.stop_all()
@@ -128,6 +128,12 @@ def restore(check: fixture.Check) -> None:
     running.do("server", "restore", "files/hq.tcb", *PASSPHRASE, "--listen", "2s", "--yes", *place)
     head_office(check)
     check.same(check.found["digest"], running.ask("status")["digest"], "the restored document")
+
+
+def restore(check: fixture.Check) -> None:
+    """The restored head office has the secrets, the artifacts, the keys and the history of the job."""
+    running = check.system
+    restore_head_office(check)
     check.manifest["artifacts"] |= check.manifest["only_in_backup"]
     contents(check)
     command = "jobs --history reprint"

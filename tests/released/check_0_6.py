@@ -91,13 +91,7 @@ def open_window(check: fixture.Check) -> None:
 
 def restore_backup(check: fixture.Check) -> None:
     """The archive alone brings back both artifacts."""
-    running = check.system
-    running.stop_all()
-    running.directory("c1").rename(running.root / "lost")
-    options = (*check_0_4.PASSPHRASE, "--listen", "2s", "--yes", "--dir", running.directory("c1"))
-    running.do("server", "restore", "files/hq.tcb", *options)
-    check_0_4.head_office(check)
-    check.same(check.found["digest"], running.ask("status")["digest"], "the restored document")
+    check_0_4.restore_head_office(check)
     check_0_3.artifacts(check)
 
 

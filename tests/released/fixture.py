@@ -15,7 +15,7 @@ class Check:
 
     def __init__(self, running: system.System, manifest: dict[str, Any]) -> None:
         self.system, self.manifest = running, manifest
-        self.found = manifest["found"]
+        self.found = manifest.get("found", {})
         self.differences: list[str] = []
         self.compared = 0
         self.joining: list[subprocess.Popen[bytes]] = []

@@ -5,6 +5,7 @@ import json
 from typing import Any
 
 from tests.released import session_player, system
+from tests.support import collectors
 
 CFG = "/api/admin/v1/cfg"
 PROBE = """\
@@ -85,7 +86,7 @@ def programs(player: session_player.Player) -> None:
     """)
     for name in roles:
         player.report(name, f"program {name}")
-    player.system.wait_for_machine_facts()
+    collectors.wait_until_settled(player.system.run)
     player.commands("""
         status -o json | status --site central -o json | sites -o json | servers -o json | nodes -o json | roles -o json
         describe c1 -o json | history -o json | show active -o json | diff 2 3 -o json | server status --dir c1 -o json

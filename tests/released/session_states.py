@@ -11,6 +11,7 @@ from typing import Any
 from cryptography import x509
 
 from tests.released import releases, session_player, session_script, system
+from tests.support import collectors
 
 CFG = session_script.CFG
 BRANCH, MOVED = "127.0.59.2", "127.0.59.3"
@@ -130,7 +131,7 @@ class Script:
     def paused(self) -> None:
         if self.is_first:
             return
-        self.system.wait_for_machine_facts()
+        collectors.wait_until_settled(self.system.run)
         self.document("new", "new")
         self.document("other", "other")
         self.player.commands(f"apply new.json -y {STAGED} | {STATUS_COMMANDS} | status -o json | servers -o json")
@@ -234,14 +235,11 @@ class Script:
         self.document("group", roles=roles)
         self.system.do("apply", "group.json", "-y")
         self.started("active", "a")
-        system.until(lambda: self._instance_states() == {"a": "active", "b": "synced"}, "the standby is synced")
+        collectors.wait_until_settled(self.system.run, standby_groups=["a"])
         if self.player.command("switchover db -y --timeout 60s") == 0:
             self.started("active", "b")
         self.player.record("programs", {"b was active": "active" in self.starts()["b"]})
         self.calm()
-
-    def _instance_states(self) -> dict[str, str]:
-        return {one["role"]: one["does"] for one in self.system.ask("describe", "a")["instances"]}
 
 
 def _without_crash_loops(words: list[str]) -> list[str]:

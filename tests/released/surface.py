@@ -17,6 +17,7 @@ import urllib.request
 from typing import Any
 
 from tests.released import check, check_0_1, fixture, records, surface_diff, system
+from tests.support import collectors
 
 FIXTURE = "full"
 COMMANDS = """
@@ -83,7 +84,7 @@ def running(checked: fixture.Check) -> dict[str, Any]:
 
 def answers(cluster: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
     """Exit code and keys of every command."""
-    cluster.wait_for_machine_facts(any)
+    collectors.wait_until_settled(cluster.run)
     (cluster.root / "first.yaml").write_text(cluster.do("show", "3", "--document").out, encoding="utf-8")
     text = cluster.do("show", "active", "--document").out
     (cluster.root / "changed.yaml").write_text(text.replace(*manifest["replace"]), encoding="utf-8")

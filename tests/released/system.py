@@ -16,16 +16,15 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Self, TypeVar
 
 from tests.support import conditions
 
 COMMAND_S = 180.0
-POLL_S = 0.25
+POLL_S = 0.5
+"""Most polls run a command, whose CPU time the servers would lack."""
 SETTLED_S = 180.0
-WITHOUT_MACHINE_FACTS = ("0.1.", "0.2.", "0.3.")
 PRELOADED = (
     "coordinator.cli.start",
     "coordinator.cli.deferred",
@@ -36,6 +35,7 @@ PRELOADED = (
     "coordinator.cli.commands.status",
     "coordinator.cli.commands.configuration.revisions",
     "coordinator.cli.commands.configuration.apply",
+    "coordinator.cli.commands.configuration.documents",
     "coordinator.cli.commands.configuration.rollout",
     "coordinator.cli.commands.describe",
     "coordinator.cli.commands.lists",
@@ -45,6 +45,9 @@ PRELOADED = (
     "coordinator.runtime.server_commands.bootstrap",
     "coordinator.runtime.store.inspect",
     "nodeagent.main.commands",
+    "nodeagent.main.control_client",
+    "nodeagent.main.stop_server",
+    "nodeagent.roles.job_type",
     "cryptography.x509",
     "anyio",
     "encodings.idna",
@@ -209,9 +212,13 @@ class System:
 
     def background(self, log: str, server: str, *words: object) -> "subprocess.Popen[bytes]":
         """A command of the program of that server that goes on."""
+        return self.spawn(log, self.program_of(server), *words)
+
+    def spawn(self, log: str, *command: object) -> "subprocess.Popen[bytes]":
+        """Start any program in the system's directory and environment, with its output in a log."""
         with (self.root / "logs" / f"{log}.log").open("ab") as file:
             return subprocess.Popen(
-                [self.program_of(server), *map(str, words)],
+                list(map(str, command)),
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
@@ -279,14 +286,6 @@ class System:
 
         return until(poll, "the system has converged", within_s)
 
-    def wait_for_machine_facts(self, quantifier: Callable[[Iterable[bool]], bool] = all) -> None:
-        """Wait until `servers` shows the field `machine` for all servers, or for any of them.
-
-        The coordinator collects these facts in the background, so a system that has just converged may lack them.
-        """
-        if not self.ask("version")["tiercast"].startswith(WITHOUT_MACHINE_FACTS):
-            until(lambda: quantifier("machine" in one for one in self.ask("servers")), "the machines' facts are known")
-
     def end(self) -> None:
         """Leave no process."""
         for commands in self._commands.values():
@@ -324,14 +323,15 @@ def belonging(directory: pathlib.Path) -> list[int]:
 
 def sweep(directory: pathlib.Path) -> None:
     """Kill all of them until none is left; a busy disk may hold one up."""
-    end = time.monotonic() + 60
-    while left := belonging(directory):
-        if time.monotonic() > end:
-            raise WrongError(f"processes of {directory} cannot be killed: {left}")
+
+    def is_none_left() -> bool:
+        left = belonging(directory)
         for process in left:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process, signal.SIGKILL)
-        time.sleep(0.05)
+        return not left
+
+    conditions.until(is_none_left, lambda: f"the processes {belonging(directory)} of {directory} end", pause_s=0.05)
 
 
 def isolate() -> None:
