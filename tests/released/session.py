@@ -3,9 +3,10 @@
 
 There are two sessions: ordinary use (the release's record `session`), and with `--states` the troubled states
 (the record `states`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the
-compatibility mode by itself. The others start on a new system, which is put into mode 0.2 for that release. The command
-prints every difference from the recording that `upgrade_notes` does not name, and exits with 1 if there is any. With
-`--record`, TIERCAST must be the released program, and the file is written.
+compatibility mode by itself. The others start on a new system, which is put into mode 0.2 for that release. All
+releases from 0.3.0 on share their sessions, so one run is compared with the recording of each. The command prints every
+difference that `upgrade_notes` does not name, and exits with 1 if there is any. With `--record`, TIERCAST must be the
+released program, and the file of VERSION is written.
 """
 
 import argparse
@@ -14,7 +15,7 @@ import json
 import pathlib
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from tests.released import (
@@ -33,6 +34,8 @@ from tests.released import (
 
 GROWING = ("findings", "errors", "notes")
 """Lists that may get further entries, such as new warnings."""
+GROUPS = ((releases.V0_1,), (releases.V0_2,), releases.ALL[2:])
+"""The releases of one group play the same steps on the same kind of system."""
 
 
 @contextlib.contextmanager
@@ -95,6 +98,20 @@ def differences(recorded: Any, current: Any, where: str = "") -> Iterator[str]:
         yield f"{where} is {fixture.short(current)} instead of {fixture.short(recorded)}"
 
 
+def compare(
+    group: Iterable[releases.Release], name: str, steps: dict[str, Any], *, is_partial: bool = False
+) -> Iterator[str]:
+    """Describe how one run differs from the record `name` of each release. A partial run has only some chapters."""
+    played = {step.partition(":")[0] for step in steps}
+    for release in group:
+        expected = release.read(name)
+        if is_partial:
+            expected = {step: result for step, result in expected.items() if step.partition(":")[0] in played}
+        if (release, name) == (releases.V0_1, "session"):
+            expected |= session_switch.expected()
+        yield from (f"{release}: {line}" for line in differences(upgrade_notes.expected(release, expected), steps))
+
+
 def main() -> int:
     system.isolate()
     by_version = {release.version: release for release in releases.ALL}
@@ -116,14 +133,9 @@ def main() -> int:
         records.write(release.record_path(name), "{\n" + ",\n".join(lines) + "\n}\n")
         print(f"recorded {len(steps)} steps")
         return 0
-    expected = release.read(name)
-    if arguments.chapters:
-        played = {step.partition(":")[0] for step in steps}
-        expected = {step: result for step, result in expected.items() if step.partition(":")[0] in played}
-    if release == releases.V0_1 and not arguments.states:
-        expected |= session_switch.expected()
-    found = list(differences(upgrade_notes.expected(release, expected), steps))
-    print("\n".join(found) or f"all {len(steps)} steps give the results of {release}")
+    group = next(group for group in GROUPS if release in group)
+    found = list(compare(group, name, steps, is_partial=bool(arguments.chapters)))
+    print("\n".join(found) or f"all {len(steps)} steps give the results of {', '.join(map(str, group))}")
     return 1 if found else 0
 
 

@@ -7,13 +7,16 @@ import json
 import pathlib
 import subprocess
 import sys
+from collections.abc import Iterator
 
 import pytest
 
-from tests.released import check, releases, surface, surface_diff
+from tests.released import check, releases, session, surface, surface_diff
 from tests.support import installation
 
 END_S = 30.0
+IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants"}
+"""One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 
 
 def run(module: str, *words: object) -> tuple[int, str]:
@@ -30,7 +33,19 @@ def run(module: str, *words: object) -> tuple[int, str]:
     return running.returncode, out
 
 
-@pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE}))
+def stored_systems() -> Iterator[object]:
+    for name, archive in sorted(check.fixtures().items()):
+        if name != surface.FIXTURE:
+            is_first_tier = name in IN_FIRST_TIER or archive.parent == releases.ALL[-1].folder
+            yield pytest.param(name, marks=() if is_first_tier else pytest.mark.extended)
+
+
+def test_the_first_tier_has_a_stored_system_of_every_release() -> None:
+    folders = {check.fixtures()[name].parent for name in (surface.FIXTURE, *IN_FIRST_TIER)}
+    assert folders >= {release.folder for release in releases.ALL[:-1]}
+
+
+@pytest.mark.parametrize("name", list(stored_systems()))
 def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     if reason := check.missing_requirement(name):
         pytest.skip(reason)
@@ -38,9 +53,10 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
-@pytest.mark.parametrize("session", [f"{one}{more}" for one in releases.ALL for more in ("", " --states")])
-def test_the_recorded_session_of_a_release_gives_the_same_results(session: str) -> None:
-    code, out = run("session", installation.command(), *session.split())
+@pytest.mark.parametrize("words", [f"{group[0]}{more}" for group in session.GROUPS for more in ("", " --states")])
+def test_the_recorded_session_of_a_release_gives_the_same_results(words: str) -> None:
+    """Each run is compared with the recordings of all releases in the group."""
+    code, out = run("session", installation.command(), *words.split())
     assert code == 0, out
 
 

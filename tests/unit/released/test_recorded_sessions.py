@@ -76,6 +76,21 @@ def test_the_sessions_do_not_differ_since_0_4(earlier, later, name):
     assert list(session.differences(earlier.read(name), later.read(name))) == []
 
 
+def test_every_release_belongs_to_one_group_of_sessions():
+    assert tuple(itertools.chain(*session.GROUPS)) == releases.ALL
+
+
+@pytest.mark.parametrize("name", ["session", "states"])
+def test_a_shared_run_is_compared_with_the_recording_of_each_release(name):
+    group = session.GROUPS[-1]
+    steps = group[-1].read(name)
+    assert list(session.compare(group, name, steps)) == []
+    step = next(iter(steps))
+    steps[step]["exit"] = 99
+    expected = [f"{release}: {step}: exit is 99 instead of 0" for release in group]
+    assert list(session.compare(group, name, steps)) == expected
+
+
 def test_the_manual_names_every_accepted_difference():
     page = " ".join((releases.HERE.parents[1] / "docs/old-releases.md").read_text(encoding="utf-8").split())
     table, notes = (
