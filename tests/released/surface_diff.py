@@ -116,6 +116,7 @@ class _Schemas:
 
     def __init__(self, old: Surface, new: Surface) -> None:
         self._old, self._new = old, new
+        self._compared: set[tuple[str, str, str]] = set()
 
     def definitions(self) -> Iterator[str]:
         """Of the configuration document."""
@@ -161,11 +162,10 @@ class _Schemas:
                 if kind in given:
                     yield from self._schema(content["schema"], given[kind]["schema"], f"{where} {status}", ANSWER)
 
-    def _schema(self, one: Surface, other: Surface, where: str, use: str, above: tuple[str, ...] = ()) -> Iterator[str]:
-        reference = one.get("$ref", "")
-        if reference and reference in above:
+    def _schema(self, one: Surface, other: Surface, where: str, use: str) -> Iterator[str]:
+        """A change of a named schema is reported only at the first place that uses the schema in this way."""
+        if self._is_repeated(one, other, use):
             return
-        above = (*above, reference)
         one, other = _followed(self._old, one), _followed(self._new, other)
         if use != ANSWER and "anyOf" in other and "anyOf" not in one:  # more is accepted than before
             if {"type": "null"} in other["anyOf"] and use == REQUEST:
@@ -179,12 +179,21 @@ class _Schemas:
         yield from _fields(one, other, where, use)
         for name, inner in one.get("properties", {}).items():
             if name in other.get("properties", {}):
-                yield from self._schema(inner, other["properties"][name], f"{where}.{name}", use, above)
+                yield from self._schema(inner, other["properties"][name], f"{where}.{name}", use)
         for key, mark in (("additionalProperties", ".*"), ("items", "[]")):
             if isinstance(one.get(key), dict) and isinstance(other.get(key), dict):
-                yield from self._schema(one[key], other[key], f"{where}{mark}", use, above)
-        for number, pair in enumerate(self._paired_alternatives(one, other, use)):
-            yield from self._schema(*pair, f"{where}|{number}", use, above)
+                yield from self._schema(one[key], other[key], f"{where}{mark}", use)
+        for number, alternatives in enumerate(self._paired_alternatives(one, other, use)):
+            yield from self._schema(*alternatives, f"{where}|{number}", use)
+
+    def _is_repeated(self, one: Surface, other: Surface, use: str) -> bool:
+        """Note the comparison of a named schema, and return whether it has already begun."""
+        if "$ref" not in one:
+            return False
+        key = (one["$ref"], repr(other), use)
+        is_repeated = key in self._compared
+        self._compared.add(key)
+        return is_repeated
 
     def _paired_alternatives(self, one: Surface, other: Surface, use: str) -> Iterator[tuple[Surface, Surface]]:
         """An alternative of a new type accepts more than before, wherever it is listed. In a response, it

@@ -2,6 +2,7 @@
 names.
 """
 
+import functools
 import json
 import random
 import re
@@ -64,6 +65,12 @@ def compiled_by(release, place, texts):
     return json.loads(ran.stdout)
 
 
+@functools.cache
+def compiled_today(text):
+    """All three tests need this result for the same documents."""
+    return compile_many.parameters(text)
+
+
 def filled(text):
     for pattern, value in ON_THE_SERVER.items():
         text = re.sub(pattern, value, text)
@@ -88,7 +95,7 @@ def test_a_document_of_0_5_compiles_as_it_did_in_mode_0_5_and_otherwise_warns(ca
     assert len(accepted) > CASES // 3
     for case, old in accepted:
         assert compile_many.parameters(case.text, running.RunningSystem(is_mode_0_5=True)) == old, case[:-1]
-        if compile_many.parameters(case.text) != old:
+        if compiled_today(case.text) != old:
             warnings = reading.read([reading.Source("document.yaml", case.text.encode())]).findings
             assert any("0.5.0" in one.hint for one in warnings), case[:-1]
 
@@ -98,7 +105,7 @@ def test_a_document_of_0_4_compiles_as_it_did(cases, tmp_path):
     accepted = [(case, old) for case, old in zip(cases, released, strict=True) if old is not None]
     assert len(accepted) > CASES // 3
     for case, old in accepted:
-        new = compile_many.parameters(case.text)
+        new = compiled_today(case.text)
         assert new is not None, case[:-1]
         (old_file, old_rest), (new_file, new_rest) = split(old), split(new)
         corrections = [one.corrected for one in CORRECTIONS_OF_0_4 if one.applies(case)]
@@ -123,7 +130,7 @@ def test_a_document_of_0_3_compiles_as_it_did_unless_that_damaged_a_placeholder(
         assert new is not None, case[:-1]
         assert (filled(split(new)[0]), split(new)[1]) == (filled(split(old)[0]), split(old)[1]), case[:-1]
         # Outside the mode, a number such as 1.50 is not a sequence of characters.
-        assert compile_many.parameters(case.text) is not None or "spelled" in str(case.kinds), case[:-1]
+        assert compiled_today(case.text) is not None or "spelled" in str(case.kinds), case[:-1]
 
 
 def test_the_manual_names_every_correction():

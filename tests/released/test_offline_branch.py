@@ -1,8 +1,15 @@
-"""A system of a release is upgraded while a branch is offline."""
+"""A system of a release is upgraded while a branch is offline.
+
+Every server has its own installation, but each version is compiled to bytecode only once. The tests of the installer
+cover that step.
+"""
 
 import datetime as dt
+import fcntl
 import itertools
+import shutil
 import subprocess
+import tempfile
 
 import pytest
 
@@ -19,7 +26,7 @@ ADDRESSES = {
     "b1": "127.0.73.1",
     "d1": "127.0.74.1",
 }
-UPGRADE_POLL_S = 1.0
+UPGRADE_POLL_S = 3.0
 """Each poll costs a command, while the servers need the processor for their installations."""
 NEW_KEY = (
     (
@@ -77,18 +84,47 @@ roles:
 """
 
 
+def build_archive(directory):
+    """Build the new version, with an installer that links to the bytecode in `directory` instead of compiling."""
+    library, bytecode = directory / "files" / "lib", directory / "bytecode"
+    linking = f'  _run("cp", "-rl", {f"{bytecode}/."!r}, scratch / "release" / "lib")'
+    shared_bytecode = ("../../install.py", "  _compile_bytecode(scratch, folder, release)", linking)
+    path = release_builds.Builder(directory).build(program.VERSION, *NEW_KEY, shared_bytecode)
+    compiler = [release_builds.PYTHON, "-I", "-m", "compileall", "-qq", "--invalidation-mode", "checked-hash"]
+    subprocess.run([*compiler, library], check=True)
+    for cache in library.rglob("__pycache__"):
+        shutil.copytree(cache, bytecode / cache.relative_to(library))
+    return path
+
+
 @pytest.fixture(scope="module")
-def archive(tmp_path_factory):
-    return release_builds.Builder(tmp_path_factory.mktemp("dist")).build(program.VERSION, *NEW_KEY)
+def archive(tmp_path_factory, worker_id):
+    """The first worker that needs the archive builds it for all workers."""
+    base = tmp_path_factory.getbasetemp()
+    shared = base if worker_id == "master" else base.parent
+    link = shared / "new-version.tar.zst"
+    with (shared / "new-version.lock").open("wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not link.exists():
+            link.symlink_to(build_archive(tmp_path_factory.mktemp("dist")))
+    return link.resolve()
 
 
-def install(running, server, earlier, *setup):
-    """Install a release for one server, set the server up with a command of that release, and start it."""
-    prefix = running.root / f"opt-{server}"
-    subprocess.run(
-        [release_builds.PYTHON, earlier, "--prefix", prefix, "--dir", prefix], check=True, capture_output=True
-    )
-    running.programs[server] = str(prefix / "bin" / "tiercast")
+def install(running, earlier, servers):
+    """Install a release once, and give each server a copy. A path to the original would fail after this call."""
+    with tempfile.TemporaryDirectory(dir=running.root) as original:
+        installer = [release_builds.PYTHON, earlier, "--prefix", original, "--dir", original]
+        subprocess.run(installer, check=True, capture_output=True)
+        for server in servers:
+            prefix = running.root / f"opt-{server}"
+            subprocess.run(["cp", "-a", original, prefix], check=True)
+            (command,) = prefix.glob("versions/*/bin/tiercast")
+            command.write_text(command.read_text(encoding="utf-8").replace(original, str(prefix)), encoding="utf-8")
+            running.programs[server] = str(prefix / "bin" / "tiercast")
+
+
+def start(running, server, *setup):
+    """Set a server up with a command of its release, and start it."""
     assert running.background("setup", server, "server", *setup, "--dir", running.directory(server)).wait() == 0
     running.start(server, ADDRESSES[server])
 
@@ -99,23 +135,14 @@ def apply(running, text, *options):
 
 
 def set_up(running, earlier, document, servers):
-    install(running, "c1", earlier, "init", "--name", "c1", "--address", ADDRESSES["c1"])
+    install(running, earlier, ("c1", *servers))
+    start(running, "c1", "init", "--name", "c1", "--address", ADDRESSES["c1"])
     check_0_1.log_in_within(lambda: running.do("login", "ada", "--password-stdin", given="the first login\n"))
     apply(running, document)
     system.until(lambda: running.ask("status", codes=check_0_1.SETTLED)["rollout"]["ready"], "c1 is ready")
     for name in servers:
         token = running.ask("token", "create", "--server", name)
-        install(
-            running,
-            name,
-            earlier,
-            "join",
-            token["line"],
-            "--at",
-            token["at"][0],
-            "--local-address",
-            ADDRESSES[name],
-        )
+        start(running, name, "join", token["line"], "--at", token["at"][0], "--local-address", ADDRESSES[name])
     running.converged()
 
 
