@@ -9,16 +9,15 @@ because Python could otherwise load one of them twice.
 """
 
 import _thread
-import gettext
 import importlib
 import sys
 import types
 
 _BY_PACKAGE = {
     "": (
-        "array", "ast", "base64", "copy", "difflib", "hashlib", "inspect", "ipaddress", "linecache", "ntpath",
-        "random", "selectors", "shlex", "stringprep", "struct", "subprocess", "tempfile", "textwrap", "token",
-        "tokenize", "traceback",
+        "array", "ast", "base64", "copy", "difflib", "hashlib", "ipaddress", "linecache", "ntpath", "random",
+        "selectors", "shlex", "stringprep", "struct", "subprocess", "tempfile", "textwrap", "token", "tokenize",
+        "traceback",
     ),
     "json": ("", ".decoder", ".encoder", ".scanner"),
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
@@ -55,22 +54,10 @@ def _load(placeholder: _Placeholder) -> types.ModuleType:
     return importlib.import_module(placeholder.__name__)
 
 
-def _spare_imports_of_click() -> None:
-    """Answer the two calls for which click would load `locale` and `inspect` in every command."""
-    gettext.gettext = lambda message: message  # Tiercast has no translations to search for
-    if isinstance(inspect := sys.modules["inspect"], _Placeholder):
-
-        def cleandoc(doc: str) -> str:
-            return doc if doc.isprintable() and not doc.startswith(" ") else _load(inspect).cleandoc(doc)
-
-        vars(inspect)["cleandoc"] = cleandoc
-
-
 def install() -> None:
     """Defer the modules in `MODULES` that have not been imported yet."""
     for name in MODULES:
         sys.modules.setdefault(name, _Placeholder(name))
-    _spare_imports_of_click()
     if "typing_extensions" not in sys.modules:
         # msgspec takes three names from that large module if it can, and otherwise the same ones from `typing`.
         sys.modules["typing_extensions"] = None  # type: ignore[assignment]

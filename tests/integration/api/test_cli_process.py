@@ -3,7 +3,6 @@ restarts.
 """
 
 import contextlib
-import inspect
 import os
 import pathlib
 import pty
@@ -41,7 +40,7 @@ RUNNING = fake_mic.rollout("running", ready=4, blocking=(fake_mic.LATE,), index=
 WITHIN_S = 60.0
 NOT_NEEDED = (
     "aiohttp", "anyio", "asyncio", "cryptography", "ctypes", "difflib", "hashlib", "importlib.abc",
-    "importlib.metadata", "inspect", "json", "locale", "logging", "pydantic", "random", "tempfile", "traceback",
+    "importlib.metadata", "json", "logging", "pydantic", "random", "tempfile", "traceback",
     "typing_extensions", "yaml", "coordinator.cli.commands.keys.kv_copy", "coordinator.cli.commands.keys.kv_render",
 )  # fmt: skip
 OWN_MODULES = 80
@@ -171,14 +170,6 @@ for name in deferred.MODULES:
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
-
-
-def test_deferred_imports_do_not_change_the_cleaning_of_help_texts():
-    texts = ["One line.", "", "trailing ", " leading", "a\ttab", "Two\n    lines\n", "\xa0space"]
-    program = f"from coordinator.cli import deferred; deferred.install(); import inspect; texts = {texts!a}; "
-    program += "print(ascii(list(map(inspect.cleandoc, texts))))"
-    printed = subprocess.check_output([sys.executable, "-c", program], text=True)
-    assert printed.strip() == ascii(list(map(inspect.cleandoc, texts)))
 
 
 async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> None:
