@@ -251,7 +251,7 @@ class _AttributeFinder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
-        if fullname.startswith("coordinator.client.portable."):  # the package has moved as a whole, and has these files
+        if fullname.startswith("coordinator.client.portable"):  # Python would load the files of the moved package again
             return Finder().find_spec(fullname, path)
         if fullname not in NAME_SECTIONS and fullname not in KEYWORD_SECTIONS:
             return None

@@ -2,7 +2,6 @@
 
 import importlib.metadata
 import json
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -13,7 +12,7 @@ from hatchling.builders import sdist, wheel
 
 from coordinator import program
 from distribution import client_wheel
-from tests.support import installation, small_client
+from tests.support import installation, old_pickles, small_client
 
 CHECKOUT = small_client.CHECKOUT
 
@@ -46,6 +45,20 @@ def test_the_wheel_has_one_package_and_needs_only_the_msgspec_of_the_full_packag
     assert distribution.metadata["Requires-Python"] == full["requires-python"]
     assert distribution.read_text("licenses/LICENSE") == (CHECKOUT / "LICENSE").read_text()
     assert not distribution.entry_points
+
+
+def test_the_wheel_has_the_same_files_as_the_checkout(small):
+    paths = [path for path in (CHECKOUT / "tiercast").rglob("*") if path.is_file() and "__pycache__" not in path.parts]
+    packed = {name: data for name, data in contents(small.wheel).items() if name.startswith("tiercast/")}
+    assert packed == {path.relative_to(CHECKOUT).as_posix(): path.read_bytes() for path in paths}
+
+
+def test_uv_watches_every_source_of_the_wheel(small):
+    folder = CHECKOUT / "client"
+    tools = tomllib.loads((folder / "pyproject.toml").read_text())["tool"]
+    watched = {path.resolve() for key in tools["uv"]["cache-keys"] for path in folder.glob(key["file"])}
+    sources = {CHECKOUT / name for name in contents(small.wheel) if name.endswith(".py")}
+    assert watched >= {*sources, folder / "pyproject.toml", (folder / tools["hatch"]["version"]["path"]).resolve()}
 
 
 def test_a_wheel_from_the_source_distribution_is_the_same(small, tmp_path):
@@ -91,21 +104,24 @@ def test_a_saved_context_is_read_or_the_error_names_the_missing_package(small, t
     assert expected in run(small, tmp_path, code, TIERCAST_CONTEXT_FILE="contexts")
 
 
-def test_installed_over_the_full_package_the_client_raises_its_exception_classes(small, tmp_path):
-    both = tmp_path / "both"
-    shutil.copytree(small.packages / "tiercast", both / "tiercast")
-    (both / "coordinator").symlink_to(CHECKOUT / "coordinator")
-    code = """if True:
-        import tiercast
-        from tiercast import errors
-        try: tiercast.Local().get(1)
-        except errors.UsageError as error: print(isinstance(error, tiercast.UsageError))
+def test_the_errors_and_results_of_the_full_package_have_the_same_classes(small, tmp_path):
+    dump = """if True:
+        import pickle, sys, tiercast
+        from coordinator import errors, names  # the released path
+        values = errors.ConflictError("taken", hint="retry"), tiercast.InvalidDocumentError, names.Version(1, 2)
+        sys.stdout.buffer.write(pickle.dumps(values))
     """
-    assert run(small, tmp_path, code, PYTHONPATH=str(both)) == "True\n"
-    (tmp_path / "coordinator.py").write_text("OWN = True")
-    assert (
-        run(small, tmp_path, "import tiercast, coordinator; print(coordinator.OWN)", PYTHONPATH=str(both)) == "True\n"
-    )
+    (tmp_path / "dumped").write_bytes(subprocess.check_output([sys.executable, "-W", "error", "-c", dump]))
+    code = """if True:
+        import pathlib, pickle, tiercast
+        error, invalid, version = pickle.loads(pathlib.Path("dumped").read_bytes())
+        print(type(error) is tiercast.ConflictError, error.hint, invalid is tiercast.InvalidDocumentError, version)
+    """
+    assert run(small, tmp_path, code) == "True retry True r2\n"
+
+
+def test_a_pickle_of_the_client_of_0_8_loads(small, tmp_path):
+    assert run(small, tmp_path, old_pickles.program("tiercast._coordinator"), PYTHONWARNINGS="error") == "loaded\n"
 
 
 def test_mypy_knows_the_types_of_the_client(small, tmp_path):

@@ -18,6 +18,7 @@ import pytest
 
 from bench.demo import cleanup
 from tests.integration.api import test_cli_process as process
+from tests.support import old_pickles
 from tests.tidy import tree
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]  # in CI, .ci/fresh runs the demo from a wheel
@@ -37,6 +38,7 @@ TYPED = {
 TYPED_PROGRAM = """
 from typing import assert_type
 import tiercast
+from coordinator import errors  # the released path
 from tiercast import aio
 
 async def main(client: tiercast.Client) -> None:
@@ -49,6 +51,7 @@ async def main(client: tiercast.Client) -> None:
         assert_type(await aio.Client().get("a"), tiercast.Item | None)
     except tiercast.ConflictError as error:
         assert_type(error.hint, str)
+        assert_type(error, errors.ConflictError)
 """
 
 
@@ -112,6 +115,10 @@ def test_a_type_checker_sees_the_types_of_the_python_client(installed: pathlib.P
     command = [sys.executable, "-m", "mypy", *options, "program.py"]
     result = subprocess.run(command, cwd=installed, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_a_program_with_its_own_coordinator_module_loads_its_pickles_of_0_8(installed: pathlib.Path) -> None:
+    assert ran(installed, "python", "-c", old_pickles.program("_tiercast_coordinator")) == "loaded\n"
 
 
 def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:

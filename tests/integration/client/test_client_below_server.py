@@ -1,0 +1,118 @@
+"""The full package in a fresh interpreter: what importing the client does, and how the server finds the client."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.released import python_names
+from tests.support import old_pickles
+from tests.tidy import tree
+
+COMMAND = "from coordinator.cli.start import main; main()"
+
+
+def run(code, *words, python=(), **variables):
+    command = [sys.executable, "-P", "-W", "error", *python, "-c", code, *words]
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
+def output(code, *words, **variables):
+    done = run(code, *words, **variables)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+@pytest.fixture
+def local_client(tmp_path):
+    """Return a folder like /opt/tiercast/lib."""
+    shutil.copytree(tree.ROOT / "tiercast/connection/portable", tmp_path / "tiercast")
+    return str(tmp_path)
+
+
+def test_importing_the_client_changes_nothing_in_the_interpreter():
+    output("""if True:
+        import builtins, sys, msgspec
+        def state(): return list(sys.meta_path), list(sys.path_hooks), list(sys.path), dict(vars(builtins))
+        before, modules = state(), dict(sys.modules)
+        import tiercast
+        assert set(sys.modules) - set(modules) - sys.stdlib_module_names == {"tiercast"}
+        from tiercast import *
+        from tiercast import aio, testing
+        assert state() == before
+        assert all(sys.modules[name] is module for name, module in modules.items())
+        for name in set(sys.modules) - set(modules):
+            package = name.partition(".")[0]
+            assert package in {"tiercast", "msgspec", *sys.stdlib_module_names}, name
+            if package == "tiercast":
+                assert sys.modules[name].__name__ == name
+                assert vars(sys.modules[name])["__builtins__"] is vars(builtins)
+    """)
+
+
+def test_the_package_lists_its_names_and_has_its_modules_as_attributes():
+    output("""if True:
+        import tiercast
+        assert set(dir(tiercast)) >= set(tiercast.__all__)
+        assert tiercast.client.Client is tiercast.Client
+        assert not hasattr(tiercast, "missing") and not hasattr(tiercast, "Missing")
+    """)
+
+
+def test_a_worker_process_does_not_load_the_client():
+    loaded = output("import sys, nodeagent.main.node; print(*sys.modules)").split()
+    assert "tiercast.errors" in loaded
+    assert not {"tiercast.client", "tiercast.transport", "tiercast.connection.https"}.intersection(loaded)
+
+
+def test_the_moved_modules_that_a_release_documented_work_without_a_warning():
+    documented = {line.partition(":")[0] for line in python_names.documented()}
+    earlier = {"coordinator.cli.client", "coordinator.propagation.messages", "coordinator.tiers.permissions"}
+    output(f"import {', '.join(sorted(documented - earlier))}")  # the earlier ones already warned in 0.8.0
+    output("import tiercast; from coordinator import errors; assert errors.ConflictError is tiercast.ConflictError")
+
+
+@pytest.mark.parametrize("first", ["import tiercast.connection.retry", "import coordinator"])
+def test_former_names_work_whichever_package_is_imported_first(first):
+    output(f"""if True:
+        {first}
+        import warnings; warnings.simplefilter("ignore")
+        from coordinator import limits
+        from coordinator.client import retry
+        assert retry.Patience is retry.RetryBudget and retry.Patience.again is retry.RetryBudget.wait_for_retry
+        assert limits.ASKS_UNDER_WAY == limits.REQUESTS_IN_FLIGHT
+    """)
+
+
+def test_a_module_of_a_moved_package_is_loaded_only_once():
+    output("""if True:
+        import coordinator.client.portable.closable as former, tiercast
+        assert former.Watch is tiercast.Watch is tiercast.connection.portable.closable.Watch
+    """)
+
+
+@pytest.mark.parametrize("package", ["coordinator", "tiercast._coordinator"])
+def test_a_pickle_of_0_8_loads(package):
+    assert output(old_pickles.program(package)) == "loaded\n"
+
+
+def test_a_program_that_uses_the_local_client_can_start_commands_and_servers(local_client):
+    command = [sys.executable, "-P", "-c", COMMAND]
+    done = run(COMMAND, "dev", "--no-discovery", "--", *command, "kv", "put", "a", "1", PYTHONPATH=local_client)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_program_that_has_imported_the_local_client_can_import_the_server(local_client):
+    code = "import tiercast, nodeagent.testing; print(tiercast.__file__)"
+    assert output(code, PYTHONPATH=local_client).startswith(local_client)
+
+
+def test_the_command_says_how_to_restore_the_files_of_an_uninstalled_client(tmp_path):
+    (tmp_path / "coordinator").symlink_to(tree.ROOT / "coordinator")
+    (tmp_path / "tiercast/__pycache__").mkdir(parents=True)
+    done = run(COMMAND, "status", python=["-S"], PYTHONPATH=str(tmp_path))
+    assert done.returncode == 1
+    assert done.stderr.startswith(f"error: the files in {tmp_path}/tiercast are missing")
+    assert "pip install --force-reinstall" in done.stderr
