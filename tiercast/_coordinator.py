@@ -8,10 +8,11 @@ import sys
 _MOVED = {
     ("", ""): "errors",
     ("", "common."): "names",
-    ("apitypes.", "api."): "base forecast frames holds kv migration prepare problems services stages steps verbs",
+    ("apitypes.", "api."): """base forecast frames holds kv migration prepare problems services stages steps
+        unsupported verbs""",
     ("client.", "connection."): """api_client connections http_messages https key_requests known_addresses local_socket
         polling portable portable.agent portable.closable portable.exceptions portable.runtimes proxy retry selection
-        taking waiting""",
+        taking time_limits waiting""",
     ("config.", "api."): "findings",
     ("host.", "common."): "clock settings",
     ("host.", "connection."): "contexts dev_servers",
@@ -19,7 +20,7 @@ _MOVED = {
     ("support.", "common."): "backoff decoding endpoints",
     ("support.", "connection."): "http_proxy",
 }
-"""The modules that define classes, by their former and their current package."""
+"""The modules that define the client's classes, by their former and their current package."""
 
 
 def add_aliases(root: str) -> None:

@@ -18,12 +18,11 @@ from typing import Any
 
 _ROOTS = ("coordinator.", "nodeagent.", "bench.")
 _WITHOUT_WARNING = (
-    "coordinator.errors", "coordinator.limits", "coordinator.apitypes.", "coordinator.client.local_socket",
-    "coordinator.client.portable", "coordinator.config.findings", "coordinator.support.backlog",
-    "coordinator.support.group_states", "coordinator.support.job_messages", "coordinator.support.machine_facts",
-    "coordinator.support.service_messages",
+    "coordinator.errors", "coordinator.limits", "coordinator.apitypes.", "coordinator.client.",
+    "coordinator.config.findings", "coordinator.support.backlog", "coordinator.support.group_states",
+    "coordinator.support.job_messages", "coordinator.support.machine_facts", "coordinator.support.service_messages",
 )  # fmt: skip
-"""The former modules that releases have offered to programs, or whose classes the client returns."""
+"""The former modules that releases have offered to programs, or whose classes the client returns or raises."""
 _CO_COROUTINE = 0x80  # as in `inspect`, which is slow to import
 _unbound_modules: list[types.ModuleType] = []
 
