@@ -61,6 +61,7 @@ PROGRAMS_OF_MARKER = {
     "patroni": ("patroni", "psql"),
     "haproxy": ("haproxy",),
     "rq": ("rq",),
+    "uwsgi": (f"uwsgi_python3{sys.version_info.minor}",),
     "rsyslog": ("rsyslogd", "openssl"),
     "podman": ("podman", "podman-compose", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),

@@ -10,6 +10,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import math
 import os
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
@@ -32,12 +33,14 @@ from tiercast import (
     watches,
 )
 from tiercast.api import base, kv, service_messages
+from tiercast.common import backoff
 from tiercast.connection import api_client, contexts, local_socket, taking
-from tiercast.connection.portable import agent
+from tiercast.connection.portable import agent, runtimes
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _LOST_CHECK_S = 0.05
+_POLL_S, _POLL_MAX_S = 0.001, 0.05  # between checks of a socket that the event loop cannot watch
 
 
 class _Asyncio:
@@ -55,7 +58,11 @@ class _Asyncio:
                 is_ready.set_result(result)
 
         # The loop reports sockets before timers, so a response that arrived while the loop was busy still counts.
-        (loop.add_writer if write else loop.add_reader)(descriptor, functools.partial(wake, result=True))
+        try:
+            (loop.add_writer if write else loop.add_reader)(descriptor, functools.partial(wake, result=True))
+        except RuntimeError:  # the loop does not implement these methods
+            await self._poll(connection, math.inf if timeout_s is None else timeout_s, write=write)
+            return
         timer = None if timeout_s is None else loop.call_later(timeout_s, functools.partial(wake, result=False))
         try:
             if not await is_ready:
@@ -64,6 +71,19 @@ class _Asyncio:
             (loop.remove_writer if write else loop.remove_reader)(descriptor)
             if timer is not None:
                 timer.cancel()
+
+    async def _poll(self, connection: socket.socket, timeout_s: float, *, write: bool) -> None:
+        """Wait in the default event loop of Windows, which cannot report that a socket is ready."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        pauses_s = backoff.delays_s(_POLL_S, _POLL_MAX_S)
+        while True:
+            try:
+                return await runtimes.BLOCKING.wait(connection, 0.0, write=write)
+            except TimeoutError:
+                if (left_s := deadline - loop.time()) <= 0:
+                    raise
+            await asyncio.sleep(min(next(pauses_s), left_s))
 
     async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
         with contextlib.suppress(socket.gaierror):
@@ -191,11 +211,9 @@ class Client:
     status = _method(operations.status)
     apply = _method(operations.apply)
 
-    def close(self) -> None:
-        """End the watches of this client and of `blocking`, and close the idle connections. A later call opens a new
-        connection.
-        """
-        self.blocking.close()
+    def close(self, *, watches: bool | None = None) -> None:
+        """Like `tiercast.Client.close`, for the connections and watches of this client and of `blocking`."""
+        self.blocking.close(watches=watches)
 
     async def take(
         self,

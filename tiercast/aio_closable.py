@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncGenerator
 from typing import Any, Self, TypeVar
 
-from tiercast.connection.portable import closable, runtimes
+from tiercast.connection.portable import closable, ownership, runtimes
 
 _T = TypeVar("_T")
 
@@ -17,8 +17,16 @@ class Watch(closable.Closable, AsyncGenerator[_T, None]):
         """The generator `changes` must not wait while it is being closed."""
         self._changes = changes
         self._is_closed = False
-        self._waits: dict[asyncio.Timeout, asyncio.AbstractEventLoop] = {}
+        self._own_waits = ownership.PerProcess[dict[asyncio.Timeout, asyncio.AbstractEventLoop]](dict)
         super().__init__(client)
+
+    @property
+    def _waits(self) -> dict[asyncio.Timeout, asyncio.AbstractEventLoop]:
+        return self._own_waits.get()
+
+    @property
+    def _is_open(self) -> bool:
+        return not self._is_closed and getattr(self._changes, "ag_frame", None) is not None
 
     async def asend(self, value: None) -> _T:
         wait = asyncio.timeout(None)

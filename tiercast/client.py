@@ -1,6 +1,7 @@
 """The blocking client for the coordinator's API. One client may be shared by several threads."""
 
 import contextlib
+import logging
 import os
 from collections.abc import Callable, Generator, Sequence
 
@@ -10,6 +11,7 @@ from tiercast.connection import known_addresses, selection
 from tiercast.connection.portable import closable, runtimes
 
 Changes = operations.Changes
+_LOG = logging.getLogger("tiercast")
 
 
 class Client:
@@ -35,9 +37,20 @@ class Client:
         self._system, self._retry_s = selection.select_context(environment, context, addresses), retry
         self._api = transport.create(self._system, retry)
 
-    def close(self) -> None:
-        """End the client's watches, and close its idle connections. A later call opens a new connection."""
-        closable.close_watches(self)
+    def close(self, *, watches: bool | None = None) -> None:
+        """Close the client's idle connections. A later call opens a new connection.
+
+        With `watches=True`, the client's watches end too, and with `watches=False` they continue. Without the argument,
+        they end, and a warning is logged if any was open.
+        """
+        if watches:
+            closable.close_watches(self)
+        elif watches is None and (count := closable.close_watches(self)):
+            _LOG.warning(
+                "close() has ended %s of this client; call close(watches=False) to keep watches running, or "
+                "close(watches=True) to end them without this warning",
+                "1 watch" if count == 1 else f"{count} watches",
+            )
         self._api.close()
 
     # --- keys ---------------------------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from tiercast import direct_connection, errors
 from tiercast.api import frames, kv
 from tiercast.common import backoff
 from tiercast.connection import api_client, connections, contexts, https, key_requests, proxy
-from tiercast.connection.portable import ownership, runtimes
+from tiercast.connection.portable import ownership, runtimes, threads
 
 CONNECT_S = 2.0  # for each step of opening a connection
 DISCOVERY_S = 15.0
@@ -49,7 +49,7 @@ class _Slot:
         self.is_outage = False
         """Whether the last attempt failed because the system did not respond over HTTPS either."""
         self.is_closed = False
-        self.lock = threading.Lock()
+        self.owner, self.lock = ownership.Owner(), threading.Lock()
 
     def forget(self, ended: direct_connection.Connection, now: float) -> None:
         """Plan the attempt after a connection has ended. One silence is probably a frozen coordinator. Repeated
@@ -100,10 +100,13 @@ class Channel:
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()
         self._refresh_at, self._refreshes = math.inf, 0
-        self._process = ownership.current_process()
-        self._slots: dict[Hashable, _Slot] = {}
-        self._busy_threads: set[int] = set()
-        weakref.finalize(self, _close_slots, self._slots)
+        self._own_slots = slots = ownership.PerProcess[dict[Hashable, _Slot]](dict, _close_slots)
+        self._busy_threads = ownership.PerProcess[set[int]](set)
+        weakref.finalize(self, lambda: _close_slots(slots.get()))
+
+    @property
+    def _slots(self) -> dict[Hashable, _Slot]:
+        return self._own_slots.get()
 
     def close(self) -> None:
         """Close each connection once it is idle. A later call opens a new one."""
@@ -113,7 +116,7 @@ class Channel:
 
     def using(self, runtime: runtimes.Runtime) -> "_Use":
         """Return a context manager that yields whether the caller may use a direct connection."""
-        return _Use(self._busy_threads if runtimes.is_blocking(runtime) else set())
+        return _Use(self._busy_threads.get() if runtimes.is_blocking(runtime) else set())
 
     async def connection(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
         """Return the caller's connection, or None if the caller must use HTTPS. Unless the last attempt to connect has
@@ -144,8 +147,7 @@ class Channel:
         """
         if time.monotonic() >= self._refresh_at:
             self._plan_refresh(self._refreshes + 1)
-            with contextlib.suppress(RuntimeError):  # as in `_start_attempt`
-                threading.Thread(target=self._refresh, name="tiercast refresh", daemon=True).start()
+            threads.start_optional("refresh", self._refresh)
         return max(0.0, self._refresh_at - time.monotonic())
 
     def _refresh(self) -> None:
@@ -169,9 +171,6 @@ class Channel:
         return slot.is_outage or (not slot.failures and slot.attempt_started_at is None)
 
     def _slot(self, runtime: runtimes.Runtime) -> _Slot:
-        if self._process != ownership.current_process():
-            self.close()
-            self._process, self._busy_threads = ownership.current_process(), set()
         if runtimes.is_blocking(runtime):
             return self._slots.get(None) or self._slots.setdefault(None, _Slot(direct_connection.ThreadConnection))
         loop, kind = _running_loop()()
@@ -193,6 +192,8 @@ class Channel:
 
     def _start_attempt(self, slot: _Slot, ended: direct_connection.Connection | None) -> None:
         """Start opening a connection in a thread, unless an attempt is running or not due yet."""
+        if slot.owner.is_inherited:
+            return
         with slot.lock:
             now = time.monotonic()
             if slot.connection is not ended or slot.attempt_started_at is not None or slot.is_closed:
@@ -202,9 +203,7 @@ class Channel:
             if now < slot.next_attempt_at:
                 return
             slot.attempt_started_at = now
-        try:
-            threading.Thread(target=self._attempt, args=(slot,), name="tiercast connect", daemon=True).start()
-        except RuntimeError:  # the interpreter is exiting, or the process may have no further thread
+        if not threads.start_optional("connect", functools.partial(self._attempt, slot)):
             slot.attempt_started_at, slot.failures, slot.is_outage = None, slot.failures + 1, False
 
     def _attempt(self, slot: _Slot) -> None:
@@ -221,7 +220,7 @@ class Channel:
                 # After an outage, the next attempt is as likely to succeed as the first one.
                 slot.failures = 0 if connection is not None else 1 if is_outage else slot.failures + 1
                 slot.attempt_started_at = None
-            if slot.is_closed:
+            if slot.is_closed or slot.owner.is_inherited:
                 slot.close()
 
     def _discover(self) -> bool:

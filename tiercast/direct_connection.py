@@ -61,7 +61,7 @@ class Connection:
         self.fell_silent = False
         """Whether the connection has failed because a ping was not answered."""
         self._socket = connected
-        self._process = ownership.current_process()
+        self._owner = ownership.Owner()
         self._lock = threading.Lock()
         poller = select.poll()
         poller.register(connected, select.POLLIN)
@@ -152,17 +152,17 @@ class Connection:
             self._exchanges.pop(exchange.number, None)
             if not self._is_retired:  # checked afterwards, so that `retire` or this call sees an idle connection
                 return
-        if self._process == ownership.current_process():
+        if not self._owner.is_inherited:
             self._abandoned.append(exchange)
             self._clean_up()
 
     def retire(self) -> None:
         """Close the connection as soon as it has no unfinished request. This never waits either."""
         self._is_retired = True
-        if self._process == ownership.current_process():
-            self._clean_up()
-        else:
+        if self._owner.is_inherited:
             self._close_sockets()
+        else:
+            self._clean_up()
 
     def _clean_up(self) -> None:
         """Do the work of `finish` and `retire`. If the lock is taken, its holder does that work afterwards."""
@@ -187,6 +187,9 @@ class Connection:
 
     def _with_lock(self, action: Callable[[*_Arguments], None], *arguments: *_Arguments) -> None:
         """Run an action. An interruption, such as Ctrl-C, may lose a part of a frame, and so ends the connection."""
+        if self._owner.is_inherited:  # under gevent, a waiting call survives a fork
+            self.failure = "the connection belongs to another process"
+            return
         with self._lock:
             try:
                 action(*arguments)
@@ -351,7 +354,8 @@ class ThreadConnection(Connection):
                 self._sleepers[exchange], exchange.wake = None, woken.set
         if woken is None:
             self._poller.modify(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
-            if (self._alarm.fileno(), select.POLLIN) in self._poller.poll(1000 * timeout_s):
+            ready = self._poller.poll(1000 * timeout_s)
+            if (self._alarm.fileno(), select.POLLIN) in ready and not self._owner.is_inherited:
                 self._alarm.recv(4096)
         elif woken.wait(timeout_s):
             return

@@ -11,7 +11,6 @@ import ssl
 import time
 
 from tiercast import direct_connection
-from tiercast.connection.portable import ownership
 
 COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
 TIMER_S = 2 * direct_connection.CHECK_S  # a wait gets its timer only this long before its end, so most need none
@@ -90,7 +89,7 @@ class LoopConnection(direct_connection.Connection):
     def _unregister(self) -> None:
         loop, self._loop = self._loop, None
         check, self._check = self._check, None  # the timer would keep its loop alive
-        if loop is not None and not loop.is_closed() and self._process == ownership.current_process():
+        if loop is not None and not loop.is_closed() and not self._owner.is_inherited:
             assert check is not None
             check.cancel()
             loop.remove_reader(self._descriptor)

@@ -10,6 +10,7 @@ touch the lease's thread locks, which a thread of the parent may have held durin
 """
 
 import contextlib
+import functools
 import logging
 import math
 import threading
@@ -22,7 +23,7 @@ from tiercast import direct_requests, errors, transactions, transport
 from tiercast.api import frames, kv
 from tiercast.common import backoff
 from tiercast.connection import key_requests, polling, time_limits
-from tiercast.connection.portable import ownership, runtimes
+from tiercast.connection.portable import ownership, runtimes, threads
 
 RENEWALS = 3  # per time to live, at least
 FAILOVER_S = 15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve
@@ -32,10 +33,17 @@ REVOKE_PAUSE_MAX_S = 1.0  # between attempts to revoke a lease, while others may
 EXIT_S = 60.0  # how long those attempts may delay the program's exit; systemd kills a service after 90 s
 _FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
 _LOG = logging.getLogger("tiercast")
+_NO_THREAD = "this process cannot start a thread to renew lease %d, so its lock, registration or keys expire after %g s"
+_PAUSED_THREAD = (
+    "uWSGI runs without threads, so lease %d is renewed only during requests, and its lock, registration or keys "
+    "expire at most %g s after a request; start uWSGI with --enable-threads"
+)
 
 
 def _now() -> float:
     """Return the seconds of a monotonic clock that keeps advancing while the machine is suspended."""
+    if not hasattr(time, "clock_gettime"):
+        return time.monotonic()  # on Windows, this is such a clock
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -59,7 +67,7 @@ class Lease:
     async def _grant(self, api: transport.Transport, ttl_s: float) -> None:
         transactions.check_ttl(ttl_s)
         self._api = api.on(runtimes.BLOCKING)
-        self._process = ownership.current_process()
+        self._owner = ownership.Owner()
         self.ttl_s = ttl_s
         for _ in range(2):
             with contextlib.suppress(errors.NotFoundError):  # the response was delayed until the lease had expired
@@ -76,7 +84,12 @@ class Lease:
         self._guarded: tuple[str, int] | None = None
         self._check_due = self._took_s = 0.0
         self._updating = threading.Lock()
-        threading.Thread(target=self._keep_alive, name=f"tiercast lease {self.id}", daemon=True).start()
+        self._renewal: threading.Thread | None = None
+        self._thread = threads.start(f"lease {self.id}", self._keep_alive)
+        if self._thread is None:
+            _LOG.warning(_NO_THREAD, self.id, ttl_s)
+        elif threads.are_paused_between_requests():
+            _LOG.warning(_PAUSED_THREAD, self.id, ttl_s)
 
     async def _request_grant(self, api: transport.Transport) -> None:
         self._until = _now() + self.ttl_s
@@ -88,7 +101,7 @@ class Lease:
     @property
     def is_inherited(self) -> bool:
         """Whether this process is a forked child of the process that owns the lease."""
-        return self._process != ownership.current_process()
+        return self._owner.is_inherited
 
     @property
     def alive(self) -> bool:
@@ -130,6 +143,8 @@ class Lease:
             raise
         finally:
             self._stops_renewing.set()
+        threads.join_before_fork(self._thread)
+        threads.join_before_fork(self._renewal)
         if failure is not None and transport.is_temporary(failure) and _now() < self._until:
             self._revoke_in_background(delays_exit=True)
         elif failure is not None:
@@ -145,10 +160,7 @@ class Lease:
         return None
 
     def _revoke_in_background(self, *, delays_exit: bool) -> None:
-        name = f"tiercast revocation {self.id}"
-        try:
-            threading.Thread(target=self._keep_revoking, name=name, daemon=not delays_exit).start()
-        except RuntimeError:
+        if threads.start(f"revocation {self.id}", self._keep_revoking, delays_exit=delays_exit) is None:
             self._give_up_revoking("no thread can be started for further attempts")
 
     def _keep_revoking(self) -> None:
@@ -162,6 +174,8 @@ class Lease:
             if attempt == 1:
                 _LOG.warning("cannot release %s yet: %s; retrying", self._describe(), failure.message)
             time.sleep(backoff.delay_s(attempt - 1, transport.PAUSE_S, REVOKE_PAUSE_MAX_S))
+            if self.is_inherited:
+                return
             attempt += 1
 
     def _give_up_revoking(self, reason: str) -> None:
@@ -176,9 +190,9 @@ class Lease:
             if self._until != until:  # an attempt has succeeded in the meantime
                 attempts, until = 0, self._until
                 continue
-            threading.Thread(
-                target=self._renew, args=(attempts,), name=f"tiercast renewal {self.id}", daemon=True
-            ).start()
+            self._renewal = threads.start(f"renewal {self.id}", functools.partial(self._renew, attempts))
+            if self._renewal is None:
+                self._renew(attempts)
             pause_s = max(self.ttl_s / ATTEMPTS, 2 * self._took_s)
             attempts, next_attempt = (
                 attempts + 1,
@@ -201,6 +215,8 @@ class Lease:
         api, sent = self._api.once(self.ttl_s, skip=earlier_attempts), _now()
         try:
             api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
+            if self.is_inherited:
+                return
             with self._updating:
                 if self.alive and sent + self.ttl_s > self._until:
                     self._until, self._took_s = sent + self.ttl_s, _now() - sent

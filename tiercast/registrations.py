@@ -12,7 +12,7 @@ import msgspec
 from tiercast import errors, leases, transactions, transport
 from tiercast.api import kv, unsupported
 from tiercast.connection import api_client, key_requests
-from tiercast.connection.portable import runtimes
+from tiercast.connection.portable import ownership, runtimes, threads
 
 RETRY_S = 1.0
 _LOG = logging.getLogger("tiercast")
@@ -30,6 +30,8 @@ class Registration:
         self._next_lease: leases.Lease | None = None
         """The lease of the latest attempt, which may hold the key even if the attempt has failed."""
         self._ended: threading.Event | None = None
+        self._owner = ownership.Owner()
+        self._thread: threading.Thread | None = None
 
     @property
     def alive(self) -> bool:
@@ -43,18 +45,22 @@ class Registration:
                 f"this registration of {self.key} has already been used", hint="call `register` again"
             )
         ended = self._ended = threading.Event()
+        self._owner = ownership.Owner()
         await self._register(self._api.on(runtime), ended)
-        threading.Thread(target=self._maintain, args=(ended,), name="tiercast registration", daemon=True).start()
+        self._thread = threads.start("registration", lambda: self._maintain(ended))
+        if self._thread is None:
+            _LOG.warning("this process cannot start a thread, so %s is not registered again after an outage", self.key)
 
     async def end(self, runtime: runtimes.Runtime) -> None:
         """Delete the key through a runtime. If no coordinator responds, a thread keeps trying until the key expires."""
-        if self._lease is not None and self._lease.is_inherited:  # the key belongs to the parent process
+        if self._owner.is_inherited:  # the key belongs to the parent process
             return
         if self._ended is not None:
             self._ended.set()
         for lease in {self._next_lease, self._lease}:
             if lease is not None:
                 await lease.end(runtime)
+        threads.join_before_fork(self._thread)
 
     async def _register(self, api: transport.Transport, ended: threading.Event) -> None:
         """Move the key to a new lease. The previous lease may still exist, and simply expires without the key."""
@@ -63,7 +69,7 @@ class Registration:
             lease = self._next_lease = await leases.Lease.grant(api, self._ttl_s)
         try:
             # `end` sets the event before it reads the leases, so one of the two sides revokes this lease.
-            if ended.is_set():
+            if ended.is_set() or self._owner.is_inherited:
                 await lease.end(api.runtime)
                 return
             answer = await self._write(api, lease.id)
@@ -95,6 +101,8 @@ class Registration:
     def _maintain(self, ended: threading.Event) -> None:
         api, last_error = self._api.on(runtimes.BLOCKING).once(self._ttl_s), ""
         while self._lease is not None and self._lease.wait_lost() and not ended.is_set():
+            if self._owner.is_inherited:  # the threads of gevent survive a fork
+                return
             try:
                 runtimes.run(self._register(api, ended))
                 last_error = ""

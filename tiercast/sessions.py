@@ -4,12 +4,12 @@ A session is a numbered sequence of calls, one at a time. Each call lets the coo
 call before it. A session therefore continues only if no copy of its last request can still be on the network.
 """
 
-import os
 import secrets
 from types import TracebackType
 from typing import Self
 
 from tiercast import errors
+from tiercast.connection.portable import ownership
 
 _DEFINITE = (
     errors.NotFoundError,
@@ -20,22 +20,22 @@ _DEFINITE = (
 )
 """The errors that prove that a request has been rejected."""
 
-_idle: list[tuple[str, int]] = []
+_idle = ownership.PerProcess[list[tuple[str, int]]](list)
 """The ID and the last number of each session that has no call in progress. Threads only pop and append."""
-os.register_at_fork(after_in_child=_idle.clear)
 
 
 class Call:
     """One change, as a context manager. Every attempt to send the change must carry the idempotency key `key`."""
 
-    __slots__ = ("_number", "_process", "_session", "key")
+    __slots__ = ("_idle", "_number", "_session", "key")
 
     def __init__(self) -> None:
+        self._idle = _idle.get()  # a child that is forked during the call never reads this list
         try:
-            self._session, last = _idle.pop()
+            self._session, last = self._idle.pop()
         except IndexError:
             self._session, last = secrets.token_hex(16), 0
-        self._number, self._process = last + 1, os.getpid()
+        self._number = last + 1
         self.key = f"session:{self._session}:{self._number}"
 
     def mark_repeated(self) -> None:
@@ -48,5 +48,5 @@ class Call:
     def __exit__(
         self, _kind: type[BaseException] | None, error: BaseException | None, _trace: TracebackType | None
     ) -> None:
-        if self._session and (error is None or isinstance(error, _DEFINITE)) and self._process == os.getpid():
-            _idle.append((self._session, self._number))
+        if self._session and (error is None or isinstance(error, _DEFINITE)):
+            self._idle.append((self._session, self._number))

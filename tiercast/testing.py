@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator, Mapping
 
 from tiercast import client, shared
+from tiercast.connection.portable import ownership, platforms
 
 _PREFIXES = ("TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN", "TIERCAST_DIR", "TIERCAST_SOCKET", "ETCDCTL_")
 """The environment variables that select a system."""
@@ -19,7 +20,7 @@ _HOLDER = "import json, os, sys; print(json.dumps(dict(os.environ)), flush=True)
 """The command under `tiercast dev`. It reports its variables, and exits when this process does, for whatever reason."""
 _MAIN = "from coordinator.cli.start import main; main()"
 
-_lock = threading.Lock()
+_lock = ownership.PerProcess(lambda: threading.Lock())  # noqa: PLW0108 gevent may replace the class
 _environments: list[Mapping[str, str]] = []
 """While servers run, the original variables, followed by those of each server."""
 
@@ -30,8 +31,14 @@ def server() -> Iterator[client.Client]:
     the end of the block.
 
     During the block, `os.environ` has the server's variables, so that the code under test and its subprocesses use
-    this server too. Raises `UsageError` if the full package is not installed, and `TiercastError` if the start fails.
+    this server too. Raises `UsageError` unless the full package is installed on Linux, and `TiercastError` if the start
+    fails.
     """
+    if (platform := platforms.name()) != platforms.LINUX:
+        raise shared.UsageError(
+            f"tiercast.testing does not work on {platform}, because a Tiercast server runs only on Linux",
+            hint="run a server in a container or on another machine, and connect to it with `tiercast.Client`",
+        )
     argv = [*_find_command(), "dev", "--no-discovery", "--", sys.executable, "-ISc", _HOLDER]
     with (
         tempfile.TemporaryFile() as log,
@@ -50,7 +57,8 @@ def server() -> Iterator[client.Client]:
             own = client.Client(
                 servers=found["TIERCAST_SERVER"], ca=found["TIERCAST_CA"], token=found["TIERCAST_TOKEN"]
             )
-            with contextlib.closing(own), _exported(found):
+            with _exported(found), contextlib.ExitStack() as cleanup:
+                cleanup.callback(own.close, watches=True)
                 yield own
         finally:
             process.terminate()
@@ -76,7 +84,7 @@ def _selecting(environment: Mapping[str, str]) -> dict[str, str]:
 @contextlib.contextmanager
 def _exported(variables: Mapping[str, str]) -> Iterator[None]:
     """Put a server's variables into `os.environ`. If several servers run, the newest one counts."""
-    with _lock:
+    with _lock.get():
         if not _environments:
             _environments.append(_selecting(os.environ))
         _environments.append(variables)
@@ -84,7 +92,7 @@ def _exported(variables: Mapping[str, str]) -> Iterator[None]:
     try:
         yield
     finally:
-        with _lock:
+        with _lock.get():
             _environments.remove(variables)
             _replace_variables(_environments.pop() if len(_environments) == 1 else _environments[-1])
 

@@ -238,6 +238,8 @@ def failure_reason(error: Exception) -> str:
         return f"the TLS connection failed ({cause})" if cause else "the TLS connection failed"
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, ConnectionRefusedError):  # `os.strerror` has no text for it on Windows
+        return "connection refused"
     if isinstance(error, ProxyErrorPageError):
         return redaction.reason(error)
     if isinstance(error, http_messages.NotHttpError):

@@ -3,13 +3,12 @@ system.
 
 - Commands write JSON, which is valid YAML. If a user wrote the file in YAML, its comments and layout are kept.
 - The file has mode 0600 and is replaced atomically. A symbolic link to the file is preserved.
-- A file that other users can read is rejected.
+- A file that other users can read is rejected, unless it is on a read-only mount.
 - Concurrent commands take a lock, so no change is lost.
 """
 
 import contextlib
 import errno
-import fcntl
 import os
 import pathlib
 import shlex
@@ -22,6 +21,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import atomic_file, decoding, redaction, settings
+from tiercast.connection.portable import platforms
 
 VARIABLE = "TIERCAST_CONTEXT_FILE"
 WAIT_S = 10.0
@@ -105,7 +105,8 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
     """
     if override := settings.variable(environment, VARIABLE):
         return pathlib.Path(override)
-    default_path = pathlib.Path(environment["HOME"], ".config", _FILE) if environment.get("HOME") else None
+    profile = environment.get("HOME") or (platforms.name() == platforms.WINDOWS and environment.get("USERPROFILE"))
+    default_path = pathlib.Path(profile, ".config", _FILE) if profile else None
     config_home = pathlib.Path(environment.get("XDG_CONFIG_HOME", ""))
     if config_home.is_absolute() and not (default_path and os.path.lexists(default_path)):
         return config_home / _FILE
@@ -160,12 +161,24 @@ def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Context
         return Contexts()
     except OSError as error:
         raise errors.UsageError(f"cannot read {place}: {redaction.reason(error)}") from error
-    if mode & 0o077:
+    if not _is_mode_acceptable(place, mode):
         raise errors.UsageError(
             f"{place} is readable by other users (mode {mode:04o}, must be 0600)",
             hint=f"run `chmod 600 {shlex.quote(str(place))}` to make the file private",
         )
     return _decode_contexts(place, data, parse)
+
+
+def _is_mode_acceptable(place: pathlib.Path, mode: int) -> bool:
+    """Docker and Kubernetes mount a secret read-only with the mode 0444 or 0644, which its user cannot change. On
+    Windows, the mode says nothing about other users.
+    """
+    if not mode & 0o077 or platforms.name() == platforms.WINDOWS:
+        return True
+    try:
+        return not mode & 0o022 and bool(os.statvfs(place).f_flag & os.ST_RDONLY)
+    except OSError:
+        return False
 
 
 def write(place: pathlib.Path, contexts: Contexts) -> None:
@@ -254,6 +267,8 @@ def _file_lock(real: pathlib.Path, wait_s: float | None = None) -> Iterator[None
 
 def _try_lock(descriptor: int) -> bool:
     """Try to lock the file. Returns True on success, and also if the file system does not support locks."""
+    import fcntl  # noqa: PLC0415 Windows lacks it, and a client only reads the file
+
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -5,7 +5,6 @@ the lock when the server dies, so a file without a lock is stale. A file counts 
 """
 
 import contextlib
-import fcntl
 import os
 import pathlib
 import stat
@@ -17,6 +16,13 @@ import msgspec
 
 from tiercast.connection import contexts
 
+try:
+    import fcntl
+except ImportError:  # on Windows, where no server runs
+    _HAS_LOCKS = False
+else:
+    _HAS_LOCKS = True
+
 _INFIX = ".dev-"
 _FILE_BYTES = 64 * 1024  # a file has about 1 KiB
 
@@ -25,7 +31,7 @@ def find(contexts_file: pathlib.Path) -> contexts.Context | None:
     """Return the settings of the development server that has been running longest, or None. A server that only runs
     for one command comes after the others.
     """
-    for file in _files(contexts_file):
+    for file in _files(contexts_file) if _HAS_LOCKS else ():
         with contextlib.suppress(OSError, ValueError):
             if content := _read_if_locked(file):
                 return msgspec.json.decode(content, type=contexts.Context)

@@ -24,7 +24,7 @@ from tiercast import errors
 from tiercast.common import clock as clocks
 from tiercast.common import compatibility_modes, limits
 from tiercast.connection import api_client, connections, contexts, http_messages, known_addresses, retry
-from tiercast.connection.portable import runtimes
+from tiercast.connection.portable import ownership, runtimes
 
 CONNECT_S = 5.0
 FIRST_CONNECT_S = 1.5
@@ -58,8 +58,15 @@ class HttpsClient:
         self._environment = environment
         self.addresses = known_addresses.KnownAddresses(context, clock)
         self._token = _validate_token(context.token)
-        self.tls = _pinned_context(context.ca)
+        self._ca, self._tls = context.ca, ownership.PerProcess[dict[type, ssl.SSLContext]](dict)
+        self._tls.get()[ssl.SSLContext] = _pinned_context(context.ca)
         self.place = context.servers[0]
+
+    @property
+    def tls(self) -> ssl.SSLContext:
+        """The TLS context of this process. Once gevent has replaced `ssl.SSLContext`, an earlier context is useless."""
+        by_class = self._tls.get()
+        return by_class.get(ssl.SSLContext) or by_class.setdefault(ssl.SSLContext, _pinned_context(self._ca))
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request from a blocking program; see `send`."""

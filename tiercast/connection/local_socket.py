@@ -21,6 +21,8 @@ def path(environment: Mapping[str, str], directory: str | None) -> str:
     """Return the path of the server agent's socket that the current user can open. Raises `UsageError` if there is
     no such socket.
     """
+    with converting_errors():
+        agent.check_platform()
     if directory is None and (socket_path := settings.variable(environment, VARIABLE)):
         return socket_path
     layout = settings.ServerDirectoryLayout(settings.read(environment, {"dir": directory}).dir)

@@ -102,6 +102,38 @@ def test_another_thread_ends_a_waiting_watch(system, read, path, is_asyncio, clo
     assert read(client.watch("quiet")).reset
 
 
+@on_both_paths
+@with_both_clients
+def test_a_waiting_watch_continues_after_its_client_is_closed_without_watches(system, read, path, is_asyncio):
+    client, writer = connect(system, path, is_asyncio), system.client()
+
+    def close_and_write():
+        conditions.until(lambda: count_watches(system))
+        client.close(watches=False)
+        return writer.put("continued", "new")
+
+    with client.watch("continued") as watch, concurrent.futures.ThreadPoolExecutor(1) as threads:
+        assert read(watch).reset
+        written = threads.submit(close_and_write)
+        assert [event.item.mod_revision for event in read(watch).events] == [written.result()]
+
+
+@with_both_clients
+@pytest.mark.parametrize("watches", [None, True])
+def test_closing_a_client_warns_only_if_it_ends_an_open_watch_unasked(system, read, caplog, is_asyncio, watches):
+    client = connect(system, "direct", is_asyncio)
+    watch, closed, failed = client.watch("quiet"), client.watch("quiet"), client.watch(1)
+    assert read(watch).reset
+    closed.close()
+    with pytest.raises(tiercast.UsageError):
+        read(failed)
+    client.close(watches=watches)
+    client.close()
+    assert read(watch) is None
+    warnings = [record.getMessage() for record in caplog.records if record.name == "tiercast"]
+    assert ["1 watch " in one and "close(watches=False)" in one for one in warnings] == ([] if watches else [True])
+
+
 @with_both_clients
 def test_a_watch_can_be_closed_while_the_server_is_frozen(system, read, is_asyncio):
     with socket.create_server((direct_world.HOST, 0)) as frozen, contextlib.ExitStack() as accepted:

@@ -15,10 +15,10 @@ import trustme
 from aiohttp import web
 
 import tiercast
-from coordinator import names
 from tests.support import conditions
 from tiercast import aio
 from tiercast.api import base
+from tiercast.common import names
 
 pytestmark = pytest.mark.anyio
 WITHIN_S = 60
@@ -360,4 +360,4 @@ async def test_the_client_works_in_a_program_with_its_own_coordinator_module(ser
         f"print({own}.OWN, isinstance(item, tiercast.Item), item.text)"
     )
     done = await anyio.run_process([sys.executable, tmp_path / "app.py"], stderr=subprocess.STDOUT, check=False)
-    assert done.stdout.decode() == "True True 1\n"
+    assert done.stdout.decode().splitlines() == ["True True 1"]

@@ -35,9 +35,9 @@ def check_open(descriptors):
 FORKS = {"fork": "os.fork()", "fork without hooks": "ctypes.PyDLL(None).fork()"}
 
 
-async def run_program(program, settings=None):
+async def run_program(program, settings=None, prelude=""):
     client = f"client = tiercast.Client(**{settings})\n" if settings else ""
-    command = [sys.executable, "-c", HELPERS + client + textwrap.dedent(program)]
+    command = [sys.executable, "-c", prelude + HELPERS + client + textwrap.dedent(program)]
     with anyio.fail_after(test_python_client_calls.WITHIN_S):
         result = await anyio.run_process(command, check=False)
     assert (result.returncode, result.stderr.decode()) == (0, "")
@@ -58,6 +58,65 @@ async def test_a_child_leaves_the_lease_and_the_lock_to_its_parent(server, fork)
     """
     await run_program(program, server.settings)
     assert server.leases == {1}
+
+
+@pytest.mark.parametrize("fork", FORKS.values(), ids=FORKS)
+@pytest.mark.parametrize("has_same_id", [False, True], ids=["own ID", "same ID"])
+async def test_each_child_has_its_own_idempotency_keys_and_tls_context(server, fork, has_same_id):
+    program = f"""
+        if {has_same_id} and sys.platform == "linux":  # as in a new PID namespace
+            os.getpid = lambda: 1
+        client.put("a", "1")
+        join_discovery()
+        tls = client._api._client.tls
+        for _ in range(2):
+            if not (child := {fork}):
+                client.put("a", "1")
+                os._exit(client._api._client.tls is tls)
+            join(child)
+        client.put("a", "1")
+    """
+    await run_program(program, server.settings)
+    first, *children, last = (key.split(":")[1] for key in server.writes)
+    assert first == last
+    assert len({first, *children}) == len(server.transports) == 3
+
+
+async def test_a_child_does_not_continue_a_registration_in_a_thread_of_gevent(server):
+    program = """
+        from tests.support import conditions
+        parent, maintain = os.getpid(), tiercast.Registration._maintain
+        def maintain_and_exit(*arguments):
+            maintain(*arguments)
+            if os.getpid() != parent:
+                os._exit(0)
+        tiercast.Registration._maintain = maintain_and_exit
+        with client.register("a", "1", ttl=600) as registration:
+            join_discovery()
+            if not (child := os.fork()):
+                registration._lease._ended.set()  # wakes the thread, as the end of its wait does
+                conditions.until(lambda: not registration._lease.is_inherited)
+                os._exit(1)
+            join(child)
+    """
+    await run_program(program, server.settings, "from gevent import monkey; monkey.patch_all()")
+    assert len(server.writes) == 1
+
+
+async def test_a_process_that_cannot_start_threads_holds_a_lock_and_logs_the_cause(server):
+    server.items = [{"key": "/kv/job/1", "lease": 1, "create_revision": 7}]
+    program = """
+        import logging.handlers
+        logging.getLogger("tiercast").addHandler(log := logging.handlers.BufferingHandler(10))
+        def refuse(_thread):
+            raise RuntimeError("can't start new thread")
+        threading.Thread.start = refuse
+        with client.lock("job", ttl=600) as lock:
+            assert lock.held
+            assert ["cannot start a thread" in record.getMessage() for record in log.buffer] == [True]
+    """
+    await run_program(program, server.settings)
+    assert not server.leases
 
 
 @pytest.mark.parametrize("ending", ["sys.exit()", "return"])

@@ -15,7 +15,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
 
-from . import exceptions, ownership, runtimes
+from . import exceptions, ownership, platforms, runtimes
 
 RESPONSE_S = 30.0
 RETRY_S = 0.5
@@ -31,6 +31,7 @@ _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
 _BACKLOG_BYTES = 4 * 1024 * 1024  # that a watch reads ahead; more than a socket's buffer holds
 _ERROR = b'{"error"'
 _TEMPLATE_CHARACTERS = 255
+_USE_CLIENT = "use `tiercast.Client`, which connects over the network"
 _ERRORS = {kind.code: kind for kind in exceptions.TiercastError.__subclasses__()}
 
 
@@ -60,8 +61,20 @@ def checked(line: bytes) -> bytes:
     return line
 
 
+def check_platform() -> None:
+    """Raise `UsageError` if this platform has no Unix sockets."""
+    if not hasattr(socket, "AF_UNIX"):
+        raise exceptions.UsageError(_explain_platform(), hint=_USE_CLIENT)
+
+
+def _explain_platform() -> str:
+    return f"`Local` needs a server agent on the same machine, which runs only on Linux, not on {platforms.name()}"
+
+
 def unreachable(place: str, error: OSError) -> exceptions.TiercastError:
     """Convert a failure of the socket into an error with a hint for the user."""
+    if platforms.name() != platforms.LINUX:
+        return exceptions.UnreachableError(_explain_platform(), hint=_USE_CLIENT)
     if isinstance(error, PermissionError):
         return exceptions.NotAllowedError(
             f"this user may not open the server agent's socket {place}",

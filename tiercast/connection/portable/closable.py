@@ -21,15 +21,23 @@ class Closable(abc.ABC):
         self._client = client
         _watches[id(self)] = self
 
+    @property
+    @abc.abstractmethod
+    def _is_open(self) -> bool:
+        """Whether the watch has neither been closed nor failed."""
+
     @abc.abstractmethod
     def close(self) -> None: ...
 
 
-def close_watches(client: object) -> None:
-    """Close all watches that a client has created so far."""
+def close_watches(client: object) -> int:
+    """Close all watches that a client has created so far, and return how many of them were open."""
+    count = 0
     for reference in _watches.valuerefs():  # a copy, because other threads may be creating watches
         if (watch := reference()) is not None and watch._client is client:  # noqa: SLF001 a class of this module
+            count += watch._is_open  # noqa: SLF001 as above
             watch.close()
+    return count
 
 
 class Watch(Closable, Generator[_T, None, None]):
@@ -40,6 +48,10 @@ class Watch(Closable, Generator[_T, None, None]):
         self._runtime = runtimes.Limited(runtimes.BLOCKING)
         self._changes = follow(self._runtime)
         super().__init__(client)
+
+    @property
+    def _is_open(self) -> bool:
+        return not self._runtime.is_interrupted and getattr(self._changes, "gi_frame", None) is not None
 
     def send(self, value: None) -> _T:
         try:

@@ -10,10 +10,11 @@ import contextlib
 import math
 import select
 import socket
-import threading
 import time
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
+
+from . import ownership, threads
 
 INTERRUPT_S = 0.5  # the longest time until a blocking wait notices `Limited.interrupt`
 _RESOLVE_S = 0.005  # between checks of a name lookup that runs in a thread
@@ -40,6 +41,7 @@ class Blocking:
         time.sleep(duration_s)  # noqa: ASYNC251 this runtime has no event loop
 
     async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
+        owner = ownership.Owner()
         if hasattr(select, "poll"):
             poller = select.poll()
             poller.register(connection, select.POLLOUT if write else select.POLLIN)
@@ -47,6 +49,8 @@ class Blocking:
         else:  # Windows reports a failed connection only in the third list
             wanted = ([], [connection], [connection]) if write else ([connection], [], [])
             is_ready = any(select.select(*wanted, timeout_s))
+        if owner.is_inherited:  # under gevent, a waiting call survives a fork
+            raise ConnectionError("the connection belongs to another process")
         if not is_ready:
             raise TimeoutError("timed out")
 
@@ -105,11 +109,11 @@ class Limited:
             except (OSError, UnicodeError) as error:
                 results.append(error)
 
-        try:
-            threading.Thread(target=look_up, name="tiercast connect", daemon=True).start()
-        except RuntimeError:  # the interpreter is exiting, or the process may have no further thread
-            look_up()
+        owner, is_started = ownership.Owner(), threads.start_optional("connect", look_up)
         while not results:
+            if not is_started or owner.is_inherited:
+                look_up()
+                break
             await self.sleep(_RESOLVE_S)
         if isinstance(results[0], Exception):
             raise results[0]

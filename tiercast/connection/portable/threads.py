@@ -1,0 +1,59 @@
+"""Starts the background threads of the clients, in the processes that allow them.
+
+uWSGI needs care in two ways. Without `enable-threads`, a worker's threads run only during a request. And uWSGI forks
+without telling Python, so a worker can hang at its start if a thread was waiting for the interpreter during the fork.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+
+from . import ownership
+
+JOIN_S = 5.0  # a thread that needs longer is waiting for the network, not for the interpreter
+SETTLE_S = 0.05  # for a new thread to reach its first wait
+
+
+def is_in_uwsgi_master() -> bool:
+    """Return whether uWSGI may fork its workers from this process."""
+    uwsgi = sys.modules.get("uwsgi")
+    return uwsgi is not None and hasattr(uwsgi, "mule_id") and not uwsgi.worker_id() and not uwsgi.mule_id()
+
+
+def are_paused_between_requests() -> bool:
+    """Return whether this process belongs to a uWSGI that does not let threads run on their own."""
+    uwsgi = sys.modules.get("uwsgi")
+    return uwsgi is not None and not getattr(uwsgi, "has_threads", True) and "gevent" not in uwsgi.opt
+
+
+def start(name: str, work: Callable[[], object], *, delays_exit: bool = False) -> threading.Thread | None:
+    """Start a thread. Return None if the interpreter is exiting, or the process may have no further thread."""
+    owner = ownership.Owner()
+
+    def run() -> None:
+        if not owner.is_inherited:  # the threads of gevent survive a fork
+            work()
+
+    # At its exit, a worker of uWSGI would wait for a thread that exists only in the master.
+    thread = threading.Thread(target=run, name=f"tiercast {name}", daemon=not delays_exit or is_in_uwsgi_master())
+    try:
+        thread.start()
+    except RuntimeError:
+        return None
+    if is_in_uwsgi_master():
+        time.sleep(SETTLE_S)
+    return thread
+
+
+def start_optional(name: str, work: Callable[[], object]) -> bool:
+    """Start a thread that the caller can do without, and return whether it runs."""
+    return not is_in_uwsgi_master() and start(name, work) is not None
+
+
+def join_before_fork(thread: threading.Thread | None) -> None:
+    """Wait for a thread that has been told to end, if uWSGI may be about to fork."""
+    if thread is not None and thread is not threading.current_thread() and is_in_uwsgi_master():
+        thread.join(JOIN_S)
