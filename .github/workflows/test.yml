@@ -46,3 +46,25 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make ${{ matrix.target }}
+
+  # No server runs on these platforms, so the client is tested against a scripted one.
+  client:
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - system: macos-15
+            tests: not local
+          - system: windows-2025
+            tests: not local and not forked
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: python -m pip install --constraint requirements.lock ./client aiohttp anyio pytest pytest-timeout trustme
+      - run: python -m pytest --noconftest --timeout 120 tests/integration/client/test_python_client_calls.py -k "${{ matrix.tests }}"
