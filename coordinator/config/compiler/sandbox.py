@@ -15,7 +15,13 @@ from typing import Any
 import jinja2
 from jinja2 import nodes, runtime, visitor
 
-from coordinator.config.compiler import late_values, template_dialect, template_filters, template_values
+from coordinator.config.compiler import (
+    failed_conversions,
+    late_values,
+    template_dialect,
+    template_filters,
+    template_values,
+)
 from tiercast.common import limits
 
 FILTERS = (
@@ -117,6 +123,8 @@ def _charge_size(value: Any) -> Any:  # noqa: ANN401 any value of a template
             waiting += item.items() if isinstance(item, dict) else item
         elif isinstance(item, int) and abs(item) > _LARGEST_NUMBER:
             raise LimitExceededError("the file template computes a number that does not fit into 64 bits")
+        elif isinstance(item, failed_conversions.Withheld):
+            waiting.append(item.value)
         _check_size(characters + items - 1)
     METER.get().spend(items + characters // _CHARACTERS_PER_STEP)
     return value
@@ -296,9 +304,12 @@ def _concatenate(pieces: Iterable[str]) -> str:
 
 
 class _Environment(template_dialect.Environment):
-    concat = staticmethod(_concatenate)
+    concat = staticmethod(functools.partial(failed_conversions.join_pieces, _concatenate))
 
     def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:  # noqa: ANN401 any value of a template
+        return failed_conversions.calculate(self._calculate, context, operator, left, right, is_deep=operator == "%")
+
+    def _calculate(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:  # noqa: ANN401 any value of a template
         if operator in {"-", "/", "//"}:  # the result is no larger than the operands
             return super().call_binop(context, operator, left, right)
         if operator == "%":
@@ -351,9 +362,12 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
         optimized=False,
-        finalize=template_values.to_output,
+        finalize=functools.partial(failed_conversions.to_piece, template_values.to_output),
     )
-    environment.filters = {name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS}
+    environment.filters = {
+        name: failed_conversions.for_filter(name, _metered(name, template_filters.adapted_filter(environment, name)))
+        for name in FILTERS
+    }
     environment.filters |= {name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()}
     environment.filters |= {
         "_contained": jinja2.pass_context(_contains),
@@ -362,7 +376,8 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
         "_spend": _prevent_constant_folding(lambda steps: METER.get().spend(steps)),
     }
     environment.tests = {
-        name: _metered(name, template_filters.adapted_test(name, test)) for name, test in environment.tests.items()
+        name: failed_conversions.for_test(_metered(name, template_filters.adapted_test(name, test)))
+        for name, test in environment.tests.items()
     }
     environment.globals = {"range": Function(_range), "namespace": Function(_Namespace)}
     return environment
@@ -384,9 +399,14 @@ def compile_template(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template
     return environment.template_class.from_code(environment, code, environment.globals)
 
 
+def parse(text: str) -> nodes.Template:
+    """Return the syntax tree of a valid template."""
+    return _environment().parse(text)
+
+
 def referenced_names(text: str) -> frozenset[str]:
     """Return the names that a valid template reads. A variable that is read through `vars` is listed as `vars.NAME`."""
-    tree = _environment().parse(text)
+    tree = parse(text)
     found = {node.name for node in tree.find_all(nodes.Name) if node.ctx == "load"}
     lookups: list[nodes.Getattr | nodes.Getitem] = [
         *tree.find_all(nodes.Getattr),
@@ -419,7 +439,7 @@ def render(template: jinja2.Template, names: Mapping[str, object], meter: StepCo
     try:
         pieces, size = [], 0
         for piece in template.generate(names):
-            size += len(piece)
+            size += len(failed_conversions.reject(piece))
             _check_size(size)
             pieces.append(piece)
         return "".join(pieces)

@@ -12,7 +12,7 @@ import jinja2
 import msgspec
 from jinja2 import filters
 
-from coordinator.config.compiler import late_values, template_values, template_warnings
+from coordinator.config.compiler import failed_conversions, late_values, template_values, template_warnings
 
 _NOT_GIVEN: Any = object()
 _SHOWN = 40  # characters of a value in a message
@@ -21,35 +21,34 @@ _SHOWN = 40  # characters of a value in a message
 def to_int(value: Any, default: Any = _NOT_GIVEN, base: int = 10) -> Any:
     """Implement the filter `int`."""
     number = filters.do_int(value, default, base)
-    if number is _NOT_GIVEN:
-        _report_no_number("int", value)
-        return 0
-    return number
+    return _replace_with_zero("int", value, 0) if number is _NOT_GIVEN else number
 
 
 def to_float(value: Any, default: Any = _NOT_GIVEN) -> Any:
     """Implement the filter `float`."""
     number = filters.do_float(value, default)
-    if number is _NOT_GIVEN:
-        _report_no_number("float", value)
-        return 0.0
-    return number
+    return _replace_with_zero("float", value, 0.0) if number is _NOT_GIVEN else number
 
 
-def _report_no_number(name: str, value: object) -> None:
+def _replace_with_zero(name: str, value: object, zero: float) -> object:
+    """Return the result of the filter `name` for a value that is not a number."""
     rendering = template_warnings.CURRENT.get()
     is_default = isinstance(value, template_values.DefaultText) or (value is None and rendering.is_none_a_default)
     if is_default or late_values.find_unresolved_placeholders(value):  # a placeholder has a warning of its own
-        return
+        return zero
     hint = f"store a number, or give the filter a default, as in `{name}(0)`"
     if value is None:
         template_warnings.record(f"converts a missing value to 0{rendering.cause_of_none}", hint)
     elif isinstance(value, str) and not value.strip():
         template_warnings.record("converts an empty text to 0", hint)
-    elif rendering.rejects_wrong_numbers:
-        raise template_values.HintedError(f"the filter `{name}` cannot convert {_describe(value)} to a number", hint)
     else:
         template_warnings.record(f"converts {_describe(value)} to 0, because it is not a number", hint)
+        if rendering.rejects_wrong_numbers:
+            rendering.has_failed_conversion = True
+            message = f"the filter `{name}` cannot convert {_describe(value)} to a number"
+            error = template_values.HintedError(message, hint, template_warnings.current_line())
+            return failed_conversions.Withheld(zero, error)
+    return zero
 
 
 def _describe(value: object) -> str:

@@ -14,7 +14,13 @@ import jinja2
 import jinja2.sandbox
 from jinja2 import nodes, runtime, visitor
 
-from coordinator.config.compiler import late_values, template_filters, template_lexer, template_values
+from coordinator.config.compiler import (
+    failed_conversions,
+    late_values,
+    template_filters,
+    template_lexer,
+    template_values,
+)
 
 OWN_NAMES = ("site", "server", "role", "vars", "roles", "range", "namespace")
 """The names that Tiercast provides. A variable with the same name takes precedence."""
@@ -54,7 +60,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
     def getitem(self, obj: Any, argument: Any) -> Any:
         obj, key = (
             late_values.fill_placement(template_values.spelling_of(obj)),
-            late_values.fill_placement(argument),
+            late_values.fill_placement(failed_conversions.reject(argument)),
         )
         if isinstance(obj, str):
             late_values.warn_if_placeholder("an index", obj)
@@ -72,7 +78,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
 
     def method(self, owner: Any, name: str) -> Any:
         """Return what `owner.name(...)` calls. A key of a map does not hide the method, since data cannot be called."""
-        owner = template_values.spelling_of(owner)
+        owner = template_values.spelling_of(failed_conversions.reject(owner))
         return super().getattr(owner, name)
 
     def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:
@@ -83,6 +89,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         if not isinstance(owner, str | dict) or not __self.is_safe_callable(__obj):
             return super().call(__context, __obj, *args, **kwargs)
         named = {name: value for name, value in kwargs.items() if name not in {"_loop_vars", "_block_vars"}}
+        failed_conversions.reject(args[0] if args else None)
         if args and (isinstance(owner, str) or (__obj.__name__ == "get" and args[0] not in owner)):
             args = (late_values.fill_placement(template_values.spelling_of(args[0])), *args[1:])
         return template_filters.check_method(owner, __obj.__name__, (*args, *named.values()))(*args, **named)
@@ -102,11 +109,11 @@ class CheckInserter(visitor.NodeTransformer):
             operators = nodes.Const(tuple(operand.op for operand in node.ops))
             others = (operand.expr for operand in node.ops)
             return apply_filter("_compared", node.expr, operators, *others)
+        if isinstance(node, nodes.Concat):
+            return apply_filter("_joined", *(apply_filter("_converted", child) for child in node.nodes))
         _mark_default(node)
         if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
             node.node = _rewrite_operand(node)
-        elif isinstance(node, nodes.Concat):
-            node.nodes = [apply_filter("_converted", child) for child in node.nodes]
         elif isinstance(node, nodes.Not):
             node.node = _checked_condition(node.node)
         elif isinstance(node, nodes.And):
@@ -178,8 +185,9 @@ def _check_slice(_context: runtime.Context, value: Any) -> Any:
 FILTERS: Mapping[str, Callable[..., Any]] = {
     "_compared": _compare,
     "_method": lambda context, owner, name: context.environment.method(owner, name),
-    "_converted": lambda _context, value: template_values.to_text(value),
+    "_converted": lambda _context, value: failed_conversions.to_piece(template_values.to_text, value),
     "_defaulted": lambda _context, value: template_values.as_default(value),
+    "_joined": lambda _context, *pieces: failed_conversions.join_pieces("".join, pieces),
     "_sliced": _check_slice,
     "_spelled": lambda _context, number, spelling: template_values.number_literal(number, spelling),
     "_tested": lambda _context, value: template_filters.check_condition(value),

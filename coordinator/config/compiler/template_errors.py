@@ -18,6 +18,8 @@ def find_line(error: Exception) -> int | None:
     """Return the number of the template's line that has caused an error, if there is such a line."""
     if isinstance(error, jinja2.TemplateSyntaxError):
         return error.lineno
+    if isinstance(error, template_values.HintedError) and error.line:
+        return error.line
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME]
     return frames[-1].lineno if frames else None
 

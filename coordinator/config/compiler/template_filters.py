@@ -14,7 +14,13 @@ from typing import Any
 import jinja2
 from jinja2 import filters, utils
 
-from coordinator.config.compiler import late_values, template_conversions, template_values, template_warnings
+from coordinator.config.compiler import (
+    failed_conversions,
+    late_values,
+    template_conversions,
+    template_values,
+    template_warnings,
+)
 
 _BASE64 = frozenset({"b64decode", "b64encode"})
 _OF_TEXT = frozenset(
@@ -63,6 +69,7 @@ def check_comparison(operator: str, left: Any, right: Any, line: int = 0) -> tup
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right
+    left, right = failed_conversions.unwrap(left), failed_conversions.unwrap(right)
     left, right = late_values.fill_placement(left), late_values.fill_placement(right)
     if operator in _EQUALITY:
         late_values.check_equality("a comparison", left, right)

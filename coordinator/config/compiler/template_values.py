@@ -8,7 +8,7 @@ from typing import Any
 
 import jinja2
 
-from coordinator.config.compiler import template_warnings
+from coordinator.config.compiler import failed_conversions, template_warnings
 from tiercast.api import findings
 
 _TRUE = frozenset({"true", "yes", "y", "on", "1"})
@@ -38,9 +38,10 @@ class TemplateObject:
 class HintedError(jinja2.TemplateRuntimeError):
     """An expression cannot be evaluated, and the user can be told what to write instead."""
 
-    def __init__(self, message: str, hint: str) -> None:
+    def __init__(self, message: str, hint: str, line: int | None = None) -> None:
+        """`line` is given if the cause is not the expression that raises the error."""
         super().__init__(message)
-        self.hint = hint
+        self.hint, self.line = hint, line
 
 
 class DefaultText(str):
@@ -185,7 +186,7 @@ def to_output(value: object) -> str:
             f"an expression evaluates to none, so there is no value to insert{cause}",
             "the filter `default` does not replace none or JSON's null; write `1 if x is none else x`",
         )
-    if not isinstance(value, dict | list | tuple):
+    if not isinstance(failed_conversions.reject(value), dict | list | tuple):
         raise HintedError(
             "this value cannot be printed; only text, numbers, booleans, lists and maps can",
             "use a loop, or one of the filters `join` and `tojson`",

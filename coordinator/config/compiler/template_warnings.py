@@ -29,11 +29,15 @@ class Rendering(msgspec.Struct):
     doubts: dict[TemplateWarning, None] = {}
     is_mode_0_5: bool = False
     rejects_wrong_numbers: bool = False
-    """Whether `int` and `float` fail on text that is not a number. Such a document is valid, and gets a warning."""
+    """Whether the 0 that `int` and `float` make of text that is not a number must not reach the file. A document with
+    such a 0 is valid, and gets a warning.
+    """
     is_none_a_default: bool = False
     """Whether the latest `none` that the template has received was its own default."""
     cause_of_none: str = ""
     """Otherwise, where that `none` came from, if that is known. The text continues a message."""
+    has_failed_conversion: bool = False
+    """Whether the template has a 0 that must not reach the file; see `failed_conversions`."""
 
     def note_none(self, cause: str = "", *, is_default: bool = False) -> None:
         self.cause_of_none, self.is_none_a_default = cause and f" ({cause})", is_default
@@ -62,8 +66,12 @@ def uses_0_5_rules() -> bool:
 
 def record(message: str, hint: str, rejection: str = "") -> None:
     """Record a warning about the line of the template that is being evaluated."""
+    CURRENT.get().doubts[TemplateWarning(current_line(), message, hint, rejection)] = None
+
+
+def current_line() -> int:
+    """Return the number of the template's line that is being evaluated."""
     frame = inspect.currentframe()
     while frame is not None and "__jinja_template__" not in frame.f_globals:
         frame = frame.f_back
-    line = frame.f_globals["__jinja_template__"].get_corresponding_lineno(frame.f_lineno) if frame else 1
-    CURRENT.get().doubts[TemplateWarning(line, message, hint, rejection)] = None
+    return int(frame.f_globals["__jinja_template__"].get_corresponding_lineno(frame.f_lineno)) if frame else 1

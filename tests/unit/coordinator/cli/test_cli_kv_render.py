@@ -151,6 +151,118 @@ def test_stored_text_that_is_no_number_is_an_error(expression, value):
         render(f"{{{{ {expression} }}}}", a=value.encode())
 
 
+NUMBER = "{% macro number() %}{{ N }}{% endmacro %}"
+WRAP = "{% macro wrap() %}<{{ caller() }}>{% endmacro %}"
+ONLY_TESTED = [
+    "{% if N > 0 %}{{ N }}{% else %}none{% endif %}",
+    "{{ N == 0 }} {{ 0 != N }} {{ -1 < N <= N }} {{ N >= 1.50 }} {{ N in [0, 1] }} {{ 0 not in [N] }} {{ [N] < [1] }}",
+    "{{ N is even }} {{ N is number }} {{ N is integer }} {{ N is float }} {{ N is iterable }} {{ N is gt 1 }}",
+    "{{ N is divisibleby 2 }} {{ 1 is gt(N) }} {{ N is in [0] }} {{ N is none }} {{ N is defined }} {{ N | bool }}",
+    "{{ N or 5 }} {{ not N }} {{ 'a' if N else 'b' }} {{ N | default(7, true) }} {{ 1 if N and 1 else 2 }}",
+    "{{ (N * 1024 + 1) // 2 > 3 }} {{ -N < 1 }} {{ N % 2 == 0 }} {{ N | abs | round | float | int < 1 }}",
+    "{{ N | string == '0' }} {{ N ~ 'M' == '0M' }} {{ '%d%s' % (N, 'x') == '0x' }} {{ N | string in '10.0' }}",
+    "{{ [N, 2] | max }} {{ [N, 3] | select | list }} {{ [N, 3] | reject('lt', 1) | join }}",
+    "{{ [N, N] | unique | count }}",
+    "{{ [{'n': 'a', 'w': 2}, {'n': 'b', 'w': N}] | sort(attribute='w') | map(attribute='n') | join }}",
+    "{{ [{'n': 'a', 'w': 2}, {'n': 'b', 'w': N}] | selectattr('w', 'gt', 0) | map(attribute='n') | join }}",
+    "{% set n = N %}{% set line = 'limit ' ~ n %}{% set data = {'n': n} | tojson %}{% if n %}{{ line }}{% endif %}.",
+    "{% set all = namespace(sum=0) %}{% for n in [N, 2] %}{% set all.sum = all.sum + n %}{% endfor %}{{ all.sum > 1 }}",
+    "{% for n in [N, 2] if n %}{{ n }}{% endfor %}{% with n = N %}{{ n < 1 }}{% endwith %}",
+    "{% macro limit(n) %}{% if n > 0 %}{{ n }}{% endif %}{% endmacro %}{{ limit(N) }}{{ limit(n=3) }}",
+    NUMBER + "{{ number() | trim | int > 0 }} {{ number() | length > 5 }}",
+    WRAP + "{% set text %}{% call wrap() %}{{ N }}{% endcall %}{% endset %}{{ text == '<0>' }}",
+]
+REACHING_THE_FILE = [
+    *(
+        "{{ " + expression + " }}"
+        for expression in (
+            *("N", "N + 1", "-N", "5 / N", "N and 1", "N | abs", "N | round", "N | string | upper", "N | default(1)"),
+            *("N ~ ''", "'%d' % N", "'%(n)s' % {'n': N}", "'%s' | format(N)", "'ab' | replace('a', N)", "'x' * N"),
+            *("[N]", "[N] | join", "[N, 1] | min", "{'a': [N]} | tojson", "{N: 1} | tojson", "{'a': N} | urlencode"),
+            *("{'a': N}.values() | join", "[1][N]", "{0: 1}[N]", "{0: 1}.get(N)", "'abc'[N:]", "range(N) | length"),
+            *("key('x' ~ N, '')", "key('none', N)", "(N | string).strip()", "N | string | length", "'x' | int(N)"),
+        )
+    ),
+    "{% if N == 0 %}{{ N }}{% endif %}",
+    "{% for n in [N] %}{{ loop.cycle(n) }}{% endfor %}",
+    "{% for digit in N | string %}x{% endfor %}",
+    "{% set text | trim %} {{ N }}{% endset %}{{ text }}",
+    "{% filter upper %}{{ N }}{% endfilter %}",
+    "{% autoescape true %}{{ N }}{% endautoescape %}",
+    "{% autoescape true %}" + NUMBER + "{{ number() }}{% endautoescape %}",
+    NUMBER + "{{ number() | int }}",
+    WRAP + "{% call wrap() %}{{ N }}{% endcall %}",
+]
+
+
+@pytest.mark.parametrize("name", ["int", "float"])
+@pytest.mark.parametrize("text", ONLY_TESTED)
+def test_a_failed_conversion_that_is_only_compared_or_tested_counts_as_0_with_a_warning(text, name):
+    text = text.replace("N", f"(key('a') | {name})")
+    result = render(text, a=b"off")
+    assert result.text == render(text, a=b"0").text
+    assert ["converts 'off' to 0" in warning for warning in result.warnings] == [True]
+
+
+@pytest.mark.parametrize("text", REACHING_THE_FILE)
+def test_a_failed_conversion_that_reaches_the_file_is_an_error_of_its_own_line(text):
+    with pytest.raises(template.TemplateError, match=r"^t\.j2, line 2: .*cannot convert 'off' to a number"):
+        render("first\n{% set N = key('a') | int %}\n" + text, a=b"off")
+
+
+def test_a_loop_can_skip_the_values_that_are_no_numbers():
+    text = "{% for n in keys('p').values() | map('int') if n > 0 %}{{ n }} {% endfor %}"
+    assert render(text, p1=b"4", p2=b"off", p3=b"6").text == "4 6 "
+
+
+@pytest.mark.parametrize("name", ["server", "site", "env", "dirs"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(
+            "{% if false %}" + assignment + "{% endif %}{{ X | default('own') }}"
+            for assignment in (
+                *("{% set X = 1 %}", "{% set a, (b, X) = 1, (2, 3) %}", "{% set X %}1{% endset %}"),
+                *("{% for a, X in [] %}{% endfor %}", "{% with X = 1 %}{% endwith %}", "{% macro X() %}{% endmacro %}"),
+                *("{% macro m(X) %}{% endmacro %}", "{% call(X) m() %}{% endcall %}"),
+                "{% for X in [] %}{{ X.name }}{{ X('a') }}{% endfor %}",
+            )
+        ),
+        *(
+            "{% if false %}{% set X = 1 %}{% endif %}" + test
+            for test in (
+                *("{{ X | d('own') }}", "{{ 1 if X is defined else 'own' }}", "{{ 'own' if X is undefined }}"),
+                *("{{ (X if true else 1) | default('own') }}", "{{ nothing | default(X) | default('own') }}"),
+                *("{{ [X, 'own'] | select('defined') | first }}", "{% set a = X %}{{ a | default('own') }}"),
+                "{% macro m(a) %}{{ a | default('own') }}{% endmacro %}{{ m(X) }}",
+            )
+        ),
+        "{% set X = X | default('own') %}{{ X }}",
+    ],
+)
+def test_a_provided_name_that_a_template_assigns_and_tests_is_its_own(text, name):
+    assert render(text.replace("X", name)).text == "own"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("{{ server | default('own') }}", "b001-a"),
+        ("{% if false %}{% set site = 1 %}{% endif %}{{ site }}", "b001"),
+        ("{% if false %}{% set site = 1 %}{% endif %}{{ site.name if site is defined }}", "b001"),
+        ("{% if false %}{% set server = 1 %}{% endif %}{{ server['name'] if server is defined }}", "b001-a"),
+        ("{% set server = server | default('own') %}{{ server.name }}", "b001-a"),
+        ("{% macro m(site) %}{{ site.name }}{% endmacro %}{{ m(site) if site is defined }}", "b001"),
+        ("{% set env = env('NONE', 'x') if env is defined else 'own' %}{{ env }}", "x"),
+        ("{% for dirs in dirs('') if dirs is defined %}{% endfor %}{{ dirs is defined }}", "true"),
+        ("{% macro m(server) %}{{ server | default('own') }}{% endmacro %}{{ m() }} {{ server }}", "own b001-a"),
+        ("{% set site = site | default('own') %}{{ site }} {{ server.name }}", "own b001-a"),
+    ],
+)
+def test_any_other_template_gets_the_provided_names(text, expected):
+    assert render(text).text == expected
+
+
 @pytest.mark.parametrize(
     ("expression", "expected", "warnings"),
     [
@@ -289,9 +401,10 @@ def test_the_name_of_a_key_cannot_start_a_line(cli):
     assert "\n" not in render("{{ key(key('a'), '') }}", a=b"*\n").warnings[0]
 
 
-def test_with_strict_a_warning_keeps_the_old_file(cli):
-    cli.system.answers[Verb.KV_GET] = listing(7, a="")
-    (cli.folder / "t.j2").write_text("{{ key('a') | int }}")
+@pytest.mark.parametrize(("value", "text"), [("", "{{ key('a') | int }}"), ("off", "{{ 1 if key('a') | int else 0 }}")])
+def test_with_strict_a_warning_keeps_the_old_file(cli, value, text):
+    cli.system.answers[Verb.KV_GET] = listing(7, a=value)
+    (cli.folder / "t.j2").write_text(text)
     assert (cli.render("--strict").exit, cli.file.read_text()) == (3, "old")
     assert (cli.render().exit, cli.file.read_text()) == (0, "0")
 

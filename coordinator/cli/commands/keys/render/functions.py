@@ -7,7 +7,7 @@ import jinja2
 import msgspec
 
 from coordinator.cli.commands.keys.render import key_index, snapshot
-from coordinator.config.compiler import sandbox, template_values, template_warnings
+from coordinator.config.compiler import failed_conversions, sandbox, template_values, template_warnings
 from tiercast import errors
 from tiercast.api import findings, service_messages, services
 from tiercast.connection import api_client
@@ -230,7 +230,7 @@ def _bind(function: Callable[..., object], usage: str) -> sandbox.Function:
 
 
 def _as_text(name: object) -> str:
-    if not isinstance(name, str | int | jinja2.Undefined | _Place):
+    if not isinstance(failed_conversions.reject(name), str | int | jinja2.Undefined | _Place):
         raise TypeError
     return str(name).encode().decode()  # an undefined value and a surrogate raise their errors here
 

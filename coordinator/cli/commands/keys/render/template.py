@@ -13,7 +13,7 @@ from collections.abc import Mapping
 import jinja2
 import msgspec
 
-from coordinator.cli.commands.keys.render import functions, snapshot
+from coordinator.cli.commands.keys.render import functions, own_names, snapshot
 from coordinator.config.compiler import late_values, sandbox, template_dialect, template_errors, template_warnings
 from tiercast import errors
 from tiercast.common import redaction, wording
@@ -62,6 +62,9 @@ def _explain(error: Exception) -> tuple[str, str]:
     if undefined := template_errors.find_undefined_name(error):
         if template_errors.is_missing_field(error):
             return f"a value has no field {undefined!r}", "for an optional field, use the filter `default`"
+        if undefined in own_names.NAMES:
+            hint = "the template assigns this name, which is therefore its own; set it in every case, or rename it"
+            return f"{undefined!r} is not defined", hint
         provided = (*functions.USAGE, "server", "site")
         hint = f"a template has {', '.join(provided)}; for an optional value, use the filter `default`"
         return f"{undefined!r} is not defined", hint
@@ -69,8 +72,8 @@ def _explain(error: Exception) -> tuple[str, str]:
 
 
 @functools.lru_cache(64)
-def _compile(text: str) -> tuple[jinja2.Template, tuple[int, ...]]:
-    return sandbox.compile_template(text), sandbox.suspicious_comment_lines(text)
+def _compile(text: str) -> tuple[jinja2.Template, tuple[int, ...], frozenset[str]]:
+    return sandbox.compile_template(text), sandbox.suspicious_comment_lines(text), own_names.find(sandbox.parse(text))
 
 
 def _render(name: str, text: str, names: Mapping[str, object], rendering: template_warnings.Rendering) -> Rendered:
@@ -78,8 +81,9 @@ def _render(name: str, text: str, names: Mapping[str, object], rendering: templa
     late_values.FILE.set(late_values.RenderedFileInfo({}, has_placeholders=False, has_references=False))
     meter = sandbox.StepCounter(SIZE_CHARACTERS)
     sandbox.METER.set(meter)
-    template, comments = _compile(text)
-    result = sandbox.render(template, {**names, template_dialect.HIDDEN: {}}, meter)
+    template, comments, own = _compile(text)
+    provided = {word: value for word, value in names.items() if word not in own}
+    result = sandbox.render(template, {**provided, template_dialect.HIDDEN: {}}, meter)
     if not result.isascii() and any("\ud800" <= character <= "\udfff" for character in result):
         raise jinja2.TemplateRuntimeError("the result contains a surrogate, which UTF-8 cannot encode")
     warnings = [
