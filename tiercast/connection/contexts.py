@@ -197,14 +197,14 @@ def write_context(place: pathlib.Path, name: str, server: str | Sequence[str], c
     change(place, lambda known: Contexts(current=name, contexts={**known.contexts, name: added}))
 
 
-def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts], *, wait_s: float | None = None) -> None:
-    """Apply `edit` to the stored contexts while holding the file's lock. `wait_s` replaces `WAIT_S`.
+def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
+    """Apply `edit` to the stored contexts while holding the file's lock.
 
     Raises `UsageError`, `OSError` or the errors of `edit`, and leaves the file unchanged in those cases.
     """
     real = pathlib.Path(os.path.realpath(place))
     atomic_file.make_directories(real.parent)
-    with _file_lock(real, wait_s):
+    with _file_lock(real):
         stored = read(real)
         wanted = edit(stored)
         atomic_file.replace_users_file(real, _render(real, stored, wanted))
@@ -239,14 +239,13 @@ def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 
 
 @contextlib.contextmanager
-def _file_lock(real: pathlib.Path, wait_s: float | None = None) -> Iterator[None]:
+def _file_lock(real: pathlib.Path) -> Iterator[None]:
     """Lock the contexts file, creating it if necessary.
 
     Every write replaces the file, so another command may replace it while this function takes the lock. The
     function therefore checks afterwards that the path `real` still refers to the locked file.
     """
-    wait_s = WAIT_S if wait_s is None else wait_s
-    end = time.monotonic() + wait_s
+    end = time.monotonic() + WAIT_S
     while True:
         is_read_only = real.exists() and not os.access(real, os.W_OK)  # write-protected; replacing it still works
         flags = (os.O_RDONLY if is_read_only else os.O_RDWR) | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -259,7 +258,7 @@ def _file_lock(real: pathlib.Path, wait_s: float | None = None) -> Iterator[None
             os.close(descriptor)
         if time.monotonic() > end:
             raise errors.InUseError(
-                f"timed out after {wait_s:g} s waiting for another command to unlock {real}",
+                f"timed out after {WAIT_S:g} s waiting for another command to unlock {real}",
                 hint="try again when the other command has finished",
             )
         time.sleep(_POLL_S)
