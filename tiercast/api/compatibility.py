@@ -34,7 +34,7 @@ class Obstacle(msgspec.Struct, frozen=True):
 
     code: str
     """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level`,
-    `site_limit` or `standby`. Later versions may add values.
+    `site_limit`, `standby` or `release`. Later versions may add values.
     """
     message: str
     hint: str

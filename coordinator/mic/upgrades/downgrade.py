@@ -5,14 +5,22 @@ from collections.abc import AsyncIterator, Iterator
 import anyio.to_thread
 
 from coordinator import features, names
-from coordinator.config import bandwidth, expansion, maintenance_windows, model, receivers, rollout_settings
+from coordinator.config import (
+    bandwidth,
+    expansion,
+    maintenance_windows,
+    model,
+    receivers,
+    release_labels,
+    rollout_settings,
+)
 from coordinator.config.rules import versions
 from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.config import kept_source, known_versions
 from coordinator.mic.request import context, oldest_revisions
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout.planning import guards
-from coordinator.mic.state import failover
+from coordinator.mic.state import failover, membership
 from coordinator.propagation import convergence
 from coordinator.store import commands
 from tiercast.api import compatibility, group_states
@@ -44,6 +52,8 @@ async def find_obstacles(
             f"{wording.listing(unsettled)}"
         )
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
+    if protocol >= features.UPGRADE.since:  # an older version cannot upgrade itself
+        obstacles += _selected_release_obstacles(ctx, request.release)
     warnings = [warning async for warning in _lost_feature_warnings(ctx, protocol)]
     view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
@@ -67,6 +77,27 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
+
+
+def _selected_release_obstacles(ctx: context.RequestContext, version: str) -> Iterator[Obstacle]:
+    """Yield an obstacle if servers would leave `version` again, because the revision names another release."""
+    releases, view = release_labels.of_document(ctx.state.document), ctx.convergence
+    selected = release_labels.version(releases.current)
+    if selected in {"", version}:
+        return
+    following = sorted(
+        entry.name
+        for server, entry in view.targets.items()
+        if membership.is_enrolled(server) and ((ack := view.facts[server].ack) is None or ack.platform)
+    )
+    if following:
+        is_previous = release_labels.version(releases.previous) == version
+        command = "tiercast upgrade rollback" if is_previous else f"tiercast upgrade tiercast-{version}.tar.zst"
+        message = (
+            f"`tiercast upgrade` has selected version {selected}, so these servers would return to it if you installed "
+            f"{version} by hand: {wording.listing(following)}"
+        )
+        yield Obstacle("release", message, f"resolve any other obstacle, and then downgrade with `{command}`")
 
 
 def _has_weekly_window(document: model.Document) -> bool:

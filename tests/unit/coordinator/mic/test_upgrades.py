@@ -28,7 +28,7 @@ from distribution import wheels
 from nodeagent.installer import from_server
 from tests.support import artifact_trees, branches, release_builds, small_releases
 from tiercast import errors
-from tiercast.api import artifacts, base, servers, upgrades
+from tiercast.api import artifacts, base, compatibility, servers, upgrades
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -37,7 +37,9 @@ PLATFORM = wheels.Platform("riscv64", "3.12")
 
 
 class System(branches.Chain):
-    """All servers except b2 were installed from a release."""
+    """All servers except those in `unmanaged` were installed from a release."""
+
+    unmanaged = ("b2",)
 
     async def attach(self, folder, tasks):
         uplink = download.DownloadEnv(None, None, lambda: download.ArtifactSources(b"", ()), self.world.clock)
@@ -48,7 +50,12 @@ class System(branches.Chain):
         await catalogue.load_records(self.ctx, self.artifact_cache)
 
     def _ack(self, agent):
-        return msgspec.structs.replace(super()._ack(agent), platform="" if agent.name == "b2" else str(PLATFORM))
+        platform = "" if agent.name in self.unmanaged else str(PLATFORM)
+        return msgspec.structs.replace(super()._ack(agent), platform=platform)
+
+    async def downgrade_obstacles(self, version):
+        _, response = await self.ask(Verb.DOWNGRADE, compatibility.CheckDowngrade(release=version))
+        return response["obstacles"]
 
     async def upload(self, version, **described):
         source, description = release.load_from_folder(
@@ -94,6 +101,27 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     assert (await system.upgrade(rollback=True))[0] == "not_found"
     _, view = await system.ask(Verb.UPGRADE_STATUS, upgrades.Look())
     assert [one["server"] for one in view["servers"] if one["state"] == upgrades.UNMANAGED] == ["b2"]
+
+
+async def test_the_selected_release_is_an_obstacle_to_a_downgrade_until_it_is_rolled_back(system):
+    assert await system.downgrade_obstacles("0.8.0") == []
+    for version in ("0.8.0", "1.0"):
+        await system.upload(version)
+        await system.upgrade(version)
+    for version, command in (("0.8.0", "upgrade rollback"), ("0.4.0", "upgrade tiercast-0.4.0.tar.zst")):
+        (obstacle,) = await system.downgrade_obstacles(version)
+        assert (obstacle["code"], command in obstacle["hint"]) == ("release", True)
+    assert await system.downgrade_obstacles("0.3.0") == [], "this version ignores the selected release"
+    await system.upgrade(rollback=True)
+    assert await system.downgrade_obstacles("0.8.0") == []
+
+
+async def test_the_selected_release_is_no_obstacle_for_servers_that_were_installed_with_pip(system):
+    await system.upload("1.0")
+    await system.upgrade("1.0")
+    system.unmanaged = tuple(system.agents)
+    await system.run(4)
+    assert await system.downgrade_obstacles("0.8.0") == []
 
 
 async def test_a_rollback_after_a_refresh_undoes_the_change_before(system):
