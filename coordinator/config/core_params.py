@@ -90,6 +90,13 @@ class IcParams(role.Params, frozen=True):
     ] = False
 
 
+def keeps_port(old: role.Params, new: role.Params) -> bool:
+    """Return whether a coordinator or a site relay keeps its `port`. Both apply all other parameters in place."""
+    assert isinstance(old, MicParams | IcParams)
+    assert isinstance(new, MicParams | IcParams)
+    return old.port == new.port
+
+
 class DcParams(role.Params, frozen=True):
     """The domain centre, which has no parameters. Clients reach the domain centre through the web server."""
 

@@ -58,6 +58,7 @@ MIC = role.RoleType(
     core_params.MicParams,
     _load_mic,
     ports=_mic_ports,
+    hot=core_params.keeps_port,
 )
 IC = role.RoleType(
     core_params.IC,
@@ -65,6 +66,7 @@ IC = role.RoleType(
     _load_ic,
     stateful=_is_stateful,
     ports=_ic_ports,
+    hot=core_params.keeps_port,
     reads_document=False,
 )
 DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_is_stateful, reads_document=False)

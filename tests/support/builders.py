@@ -57,8 +57,13 @@ def _type(name: str, params: type[role.Params], **rest: Any) -> role.RoleType:
 CATALOGUE: role.Catalogue = {
     kind.name: kind
     for kind in (
-        _type("mic", core_params.MicParams, ports=lambda params: (params.port, limits.PORT_RAFT)),
-        _type("ic", core_params.IcParams, ports=_port, stateful=lambda _params: True),
+        _type(
+            "mic",
+            core_params.MicParams,
+            ports=lambda params: (params.port, limits.PORT_RAFT),
+            hot=core_params.keeps_port,
+        ),
+        _type("ic", core_params.IcParams, ports=_port, hot=core_params.keeps_port, stateful=lambda _params: True),
         _type("dc", core_params.DcParams, stateful=lambda _params: True),
         _type("ws", core_params.WsParams, ports=_port),
         _type(

@@ -161,7 +161,8 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
     inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping)
     before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
-    difference, data_warnings = _warn_of_data_loss(diff.compare_expanded(before, expanded, catalogue), older or {})
+    difference = with_restarts_of_older_workers(diff.compare_expanded(before, expanded, catalogue), older or {})
+    difference, data_warnings = _warn_of_data_loss(difference, older or {})
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
     lasting = _lasting_warnings(before, expanded, older or {})
@@ -201,6 +202,31 @@ def plan_adoption(change: Plan) -> Plan:
     refusals = tuple(one for one in change.refusals if one.rule not in data_sets.RULES)
     verdict: Verdict = "direct" if change.refusals and not refusals else change.verdict
     return msgspec.structs.replace(change, verdict=verdict, refusals=refusals)
+
+
+def with_restarts_of_older_workers(difference: diff.Difference, older: versions.Older) -> diff.Difference:
+    """Return the difference with a restart for each coordinator or site relay whose worker process is too old to
+    change its etcd port in place.
+    """
+
+    def restarts(change: diff.RoleChange) -> bool:
+        if change.action is not diff.RoleAction.HOT or change.old is None or change.placed is None:
+            return False
+        installed = older.get(change.old.server)
+        return (
+            installed is not None
+            and installed.workers.get(change.old.node, installed.agent) < features.ETCD_RELOAD.since
+            and change.placed.type in {core_params.MIC, core_params.IC}
+            and any(one.path in {"params.etcd_port", "params.etcd_certificates"} for one in change.changes)
+        )
+
+    if not (older and any(map(restarts, difference.roles))):
+        return difference
+    roles = tuple(
+        msgspec.structs.replace(one, action=diff.RoleAction.RESTART) if restarts(one) else one
+        for one in difference.roles
+    )
+    return msgspec.structs.replace(difference, roles=roles)
 
 
 def _warn_of_data_loss(

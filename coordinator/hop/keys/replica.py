@@ -86,6 +86,15 @@ class Replica:
     def _wall_offset(self) -> float:
         return self.clock.wall() - self.clock.monotonic()
 
+    def configure(self, *, keeps_history: bool, store_after_s: float) -> None:
+        """Change the settings of a replica in use. A new history begins with the current snapshot."""
+        self._store_after_s = store_after_s
+        if not keeps_history:
+            self.history = None
+        elif self.history is None:
+            self.history = history.History()
+            self.history.add(self.current)
+
     async def load(self) -> None:
         """Load the published keys from disk. If the file cannot be read, the replica starts empty, and the keys are
         fetched from the parent again.

@@ -22,7 +22,8 @@ from coordinator.config import (
     rollout_settings,
     topology,
 )
-from coordinator.config.changes import application_changes, diff
+from coordinator.config.changes import application_changes, diff, transition
+from coordinator.config.rules import versions
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
 from coordinator.propagation import restart_gate
@@ -190,8 +191,8 @@ def _depends_on_active_instance(change: diff.RoleChange, old: expansion.Expanded
 class Revisions:
     """The documents of the revisions that servers run or will run. Each pair of documents is compared only once."""
 
-    def __init__(self, catalogue: role.Catalogue) -> None:
-        self._catalogue = catalogue
+    def __init__(self, catalogue: role.Catalogue, older: versions.Older | None = None) -> None:
+        self._catalogue, self.older = catalogue, older or {}
         self.digests: dict[int, names.Digest] = {}
         self.documents: dict[names.Digest, model.Document] = {}
         self.differences: dict[_Pair, diff.Difference] = {}
@@ -209,7 +210,8 @@ class Revisions:
         """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
         needed = set(self.digests.values())
         self.documents = {key: one for key, one in earlier.documents.items() if key in needed} | self.documents
-        self.comparisons |= {key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key[:2])}
+        comparisons = list(earlier.comparisons.items()) if earlier.older == self.older else []
+        self.comparisons |= {key: one for key, one in comparisons if needed.issuperset(key[:2])}
 
     def document(self, revision: int) -> model.Document:
         return self.documents[self.digests[revision]]
@@ -217,7 +219,8 @@ class Revisions:
     def difference(self, old: int, new: int) -> diff.Difference:
         key = self.digests[old], self.digests[new]
         if key not in self.differences:
-            self.differences[key] = diff.difference(self.document(old), self.document(new), self._catalogue)
+            difference = diff.difference(self.document(old), self.document(new), self._catalogue)
+            self.differences[key] = transition.with_restarts_of_older_workers(difference, self.older)
         wanted: Collection[str] = (self._application,) if self._application else ()
         documents = (self.document(old), self.document(new), *self._newest)
         return application_changes.restrict_difference(self.differences[key], wanted, *documents)

@@ -8,7 +8,9 @@ servers, which fail over to another relay or to the coordinator. The relay resum
 again.
 """
 
+import contextlib
 import functools
+import importlib
 from typing import TYPE_CHECKING
 
 import anyio
@@ -122,19 +124,22 @@ class IcRole:
         context.background(functools.partial(self._listeners.watch, context))
         context.background(self._bundle_forwarder.run)
         if params.etcd_port is not None:
-            from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
-
-            self._etcd = relay_etcd.RelayEtcd(
-                context,
-                self._local_state,
-                self._content,
-                lambda: self._params,
-                lambda: self._machine.subscriber,
-            )
-            self._etcd.on_socket_problem = self._listeners.set_socket_problem
-            context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
+            self._open_etcd_port(params.etcd_port)
         layout = settings.ServerDirectoryLayout(context.server_directory)
         context.background(functools.partial(credentials.watch, self._local_state, layout, self._on_credentials))
+
+    def _open_etcd_port(self, port: int) -> None:
+        from coordinator.runtime.relay import relay_etcd  # noqa: PLC0415 loads much of the coordinator
+
+        self._etcd = relay_etcd.RelayEtcd(
+            self._context,
+            self._local_state,
+            self._content,
+            lambda: self._params,
+            lambda: self._machine.subscriber,
+        )
+        self._etcd.on_socket_problem = self._listeners.set_socket_problem
+        self._context.background(functools.partial(self._etcd.run, self._keys, self._upward, port))
 
     async def _start_relay(self) -> None:
         """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
@@ -346,9 +351,17 @@ class IcRole:
     # --- the host -------------------------------------------------------------------------------------------------
 
     async def apply(self, old: core_params.IcParams, new: core_params.IcParams) -> role.Applied:
-        if (old.port, old.etcd_port) != (new.port, new.etcd_port):
+        if not core_params.keeps_port(old, new):
             return role.RestartNeeded("changing the port requires a restart")
         self._params = new
+        if old.etcd_port != new.etcd_port:
+            etcd, self._etcd = self._etcd, None
+            if etcd is not None:
+                await etcd.close()
+            self._keys.set_readers(has_readers=new.etcd_port is not None)
+            if new.etcd_port is not None:
+                await anyio.to_thread.run_sync(_import_etcd_api)
+                self._open_etcd_port(new.etcd_port)
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
@@ -402,6 +415,13 @@ class IcRole:
             return self._problem
         warning = None if self._etcd is None else self._etcd.warning
         return self._keys.problem or self._listeners.warning or warning or role.Report(role.Health.HEALTHY)
+
+
+def _import_etcd_api() -> None:
+    """Import the modules of the etcd port. A running relay calls this in a thread, so that it keeps responding."""
+    with contextlib.suppress(ImportError):  # `RelayEtcd` reports a missing package
+        importlib.import_module("coordinator.runtime.relay.relay_etcd")
+        importlib.import_module("coordinator.api.etcd.replica_port")
 
 
 def _has_room(directory: str) -> bool:

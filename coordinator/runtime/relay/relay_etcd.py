@@ -47,6 +47,7 @@ class RelayEtcd:
         self._context, self._local_state, self._content, self._params = context, local_state, content, params
         self._pair: ws_certificate.CertKeyPair | None = None
         self._usage: port_usage.PortUsage | None = None
+        self._scope, self._closed = anyio.CancelScope(), anyio.Event()
         self.on_socket_problem: Callable[[str], None] = lambda _problem: None
         """Receives the state of the socket for the port's metrics; see `unix_socket.serve`."""
         self.problem: role.Report | None = role.Report(
@@ -59,7 +60,20 @@ class RelayEtcd:
         return None if self._usage is None else self._usage.warning
 
     async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int) -> None:
-        """Serve the relay's etcd port until cancelled."""
+        """Serve the relay's etcd port until it is closed or the task is cancelled."""
+        try:
+            with self._scope:
+                await self._serve(keys, upward, port)
+        finally:
+            self._closed.set()
+
+    async def close(self) -> None:
+        """End `run`, and wait until the port is free."""
+        self._scope.cancel()
+        await self._closed.wait()
+        self.on_socket_problem("")
+
+    async def _serve(self, keys: relay_keys.RelayKeys, upward: parent_requests.PendingRequests, port: int) -> None:
         try:
             from coordinator.api.etcd import forwarded_writes, replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
         except ImportError:
@@ -82,19 +96,21 @@ class RelayEtcd:
         server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
         self._usage = port_usage.PortUsage(server.measure, self._context.changed)
         layout = settings.ServerDirectoryLayout(self._context.server_directory)
-        self._context.background(self._usage.watch)
-        self._context.background(functools.partial(self._usage.serve_metrics, layout, self.on_socket_problem))
         try:
-            while self.problem is not None:
-                try:
-                    await server.listen()
-                    self.problem = None
-                    self._context.changed()
-                except errors.InUseError as error:
-                    self._report("port_taken", error.message)
-                    await anyio.sleep(RENEWAL_CHECK_S)
-            while True:
-                await self._renew_certificate_and_wait(certificate, RENEWAL_CHECK_S)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._usage.watch)
+                tasks.start_soon(self._usage.serve_metrics, layout, self.on_socket_problem)
+                while self.problem is not None:
+                    try:
+                        with anyio.CancelScope(shield=True):  # `server.close` would miss a port that is half open
+                            await server.listen()
+                        self.problem = None
+                        self._context.changed()
+                    except errors.InUseError as error:
+                        self._report("port_taken", error.message)
+                        await anyio.sleep(RENEWAL_CHECK_S)
+                while True:
+                    await self._renew_certificate_and_wait(certificate, RENEWAL_CHECK_S)
         finally:
             with anyio.CancelScope(shield=True):
                 await server.close()

@@ -38,12 +38,8 @@ class RelayKeys:
         self._coordinators: tuple[events.Parent, ...] = ()
         self._other_relays: tuple[events.Parent, ...] = ()
         self._site = names.SiteName("")
-        self.copy = replica.Replica(
-            pathlib.Path(context.state_directory, FOLDER),
-            context.clock,
-            keeps_history=keeps_history,
-            store_after_s=0.0 if keeps_history else STORE_AFTER_S,
-        )
+        self.copy = replica.Replica(pathlib.Path(context.state_directory, FOLDER), context.clock)
+        self.set_readers(has_readers=keeps_history)
         self.service = service.Service(
             service.Source(content, self._may_receive_keys, self._current_snapshot),
             local_state.own,
@@ -58,6 +54,10 @@ class RelayKeys:
         self.copy.listeners.append(lambda: self.service.notify(self._site))
         self.copy.on_problem = context.changed
         context.background(self._run)
+
+    def set_readers(self, *, has_readers: bool) -> None:
+        """Adapt the replica to whether the clients of an etcd port read it."""
+        self.copy.configure(keeps_history=has_readers, store_after_s=0.0 if has_readers else STORE_AFTER_S)
 
     @property
     def problem(self) -> role.Report | None:

@@ -1,4 +1,5 @@
-"""Serves the etcd API on the active coordinator if its role sets `etcd_port`.
+"""Serves the etcd API on the active coordinator if its role sets `etcd_port`, and keeps the port of the leader or of a
+standby in line with the role's parameters.
 
 An error, such as a missing package extra or a port that is in use, never prevents the coordinator from becoming
 active. The role is degraded until the port is open.
@@ -11,11 +12,13 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import anyio
+import anyio.to_thread
 
 from coordinator import role
 from coordinator.config import core_params
 from coordinator.host import logs, machine_addresses
 from coordinator.mic import service
+from coordinator.mic.kv import limit_usage
 from coordinator.runtime.roles import etcd_relay
 from coordinator.trust import authority, certificates
 from tiercast import errors
@@ -36,6 +39,47 @@ class Port(Closable, Protocol):
 
     problem: role.Report | None
     """Why the port is closed, or None while it serves."""
+
+
+Opener = Callable[[core_params.MicParams], Awaitable[Port | None]]
+
+
+class ConfiguredPort:
+    """The etcd port of one coordinator, which follows both the parameters and the leadership.
+
+    The port has a lock of its own, because a campaign can take longer than a change of the parameters may.
+    """
+
+    def __init__(self, params: core_params.MicParams) -> None:
+        self._params = params
+        self._opener: Opener | None = None
+        self._port: Port | None = None
+        self._lock = anyio.Lock(fast_acquire=True)
+
+    @property
+    def problem(self) -> role.Report | None:
+        """Why the port is closed although the parameters ask for it."""
+        return None if self._port is None else self._port.problem
+
+    async def serve(self, opener: Opener | None) -> None:
+        """Open the port with `opener`, now and after every change of the parameters. None keeps the port closed."""
+        async with self._lock:
+            self._opener = opener
+            await self._reopen()
+
+    async def apply(self, params: core_params.MicParams) -> None:
+        """Reopen the port with new parameters. No connection that was accepted under the old ones stays open."""
+        await anyio.to_thread.run_sync(import_in_advance, params)
+        async with self._lock:
+            self._params = params
+            await self._reopen()
+
+    async def _reopen(self) -> None:
+        port, self._port = self._port, None
+        if port is not None:
+            await port.close()
+        if self._opener is not None:
+            self._port = await self._opener(self._params)
 
 
 class _Unavailable:
@@ -84,8 +128,8 @@ class _LeaderPort:
 
 
 def import_in_advance(params: core_params.MicParams) -> None:
-    """Import the etcd API listener in advance, before the store is opened. A later import would delay a takeover
-    and make the store member look unresponsive. If a required package is missing, `listen` reports the error later.
+    """Import the etcd API listener before the store is opened, or in a thread. Otherwise the import would delay a
+    takeover and make the store member look unresponsive. If a required package is missing, `listen` reports the error.
     """
     if params.etcd_port is not None:
         with contextlib.suppress(ImportError):
@@ -98,6 +142,8 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
     The listener picks up rotated CAs and keys without a restart.
     """
     if params.etcd_port is None or served.recovery:
+        served.write_keys = None
+        served.ctx.component(limit_usage.Ports).meters.pop(limit_usage.ETCD_PORT, None)
         return None
     try:
         from coordinator.api.etcd import forwarded_writes, listener  # noqa: PLC0415 gRPC is an extra, and 11 MiB
@@ -108,7 +154,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
             hint="install tiercast[etcd-api]",
         )
         return _Unavailable()
-    served.write_keys = functools.partial(
+    served.write_keys = served.write_keys or functools.partial(
         forwarded_writes.execute_write, served, forwarded_writes.UnsentResponseParts()
     )
     issued: list[tuple[object, float, bytes, bytes]] = []

@@ -108,7 +108,7 @@ class MicRole:
         self._store: engine.MicStore | None = None
         self._driver: driver.Driver | None = None
         self._former: former_addresses.FormerAddresses | None = None
-        self._etcd: etcd_listener.Port | None = None
+        self._etcd = etcd_listener.ConfiguredPort(core_params.MicParams())
         self._listeners = listener_health.ListenerHealth(set(connection_errors.Listener))
         self._direct: direct_server.Server | None = None
         self._reads: direct_listener.StandbyListener | None = None
@@ -138,6 +138,7 @@ class MicRole:
         start on this server.
         """
         self._context, self._params = context, params
+        self._etcd = etcd_listener.ConfiguredPort(params)
         view = context.view()
         self._mics.update_from_document(view.body)
         seen_path = pathlib.Path(context.state_directory, leader_seen.NAME)
@@ -228,11 +229,12 @@ class MicRole:
                 tasks.cancel_scope.cancel()
 
     async def apply(self, old: core_params.MicParams, new: core_params.MicParams) -> role.Applied:
-        return (
-            role.AppliedHot()
-            if old == new
-            else role.RestartNeeded("changing the coordinator's parameters requires a restart")
-        )
+        if not core_params.keeps_port(old, new):
+            return role.RestartNeeded("changing the port requires a restart")
+        self._params = new
+        if old != new:
+            await self._etcd.apply(new)
+        return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
         """Update the known coordinator addresses and the listening addresses after the local server's document has
@@ -271,7 +273,7 @@ class MicRole:
         report = self._report_leadership()
         if report.health is not role.Health.HEALTHY:
             return report
-        if self._etcd is not None and self._etcd.problem is not None:
+        if self._etcd.problem is not None:
             return self._etcd.problem
         if self._reads is not None and self._reads.warning and self._waits.code == "standby":
             report = role.Report(role.Health.HEALTHY, role.NEAR_LIMIT, self._reads.warning)
@@ -332,7 +334,7 @@ class MicRole:
                 self._direct = handlers[direct_server.SERVICE] = self._reads.server
             await self._listen(standby_driver, _reject_join, handlers)
             standby_driver.start()
-            self._etcd = self._start_etcd_proxy(store)
+            await self._etcd.serve(functools.partial(self._start_etcd_proxy, store))
 
     async def _check_eligibility(self, store: engine.MicStore) -> role.Report | None:
         """Check whether this coordinator can become the leader now. Return None if it can, and otherwise a health
@@ -399,9 +401,11 @@ class MicRole:
             move_driver.start()
             self._passing = distributor
 
-    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Port | None:
+    async def _start_etcd_proxy(
+        self, store: engine.MicStore, params: core_params.MicParams
+    ) -> etcd_listener.Port | None:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
-        if self._params.etcd_port is None:
+        if params.etcd_port is None:
             return None
         identity = self._local_state.identity
         active = etcd_relay.LeaderLocator(store, identity.cluster, identity.server_id)
@@ -409,7 +413,7 @@ class MicRole:
             active.find, self._local_state.driver_env(self._context).local_address, active.wait
         )
         proxy.on_changed = self._context.changed
-        endpoint = self._context.address, self._params.etcd_port
+        endpoint = self._context.address, params.etcd_port
         self._context.background(functools.partial(proxy.run, *endpoint))
         return proxy
 
@@ -496,7 +500,7 @@ class MicRole:
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
         self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(served, context, self._params.port)
         await self._listen(leader_driver, served.handle_request, of_leader)
-        self._etcd = await etcd_listener.listen(served, self._context, self._params)
+        await self._etcd.serve(functools.partial(etcd_listener.listen, served, context))
         self._running = _LeaderServices(served, leader_driver, key_publisher, outboxes)
         self._move.mark_complete()
         served.attach(leader_driver.act)
@@ -588,9 +592,7 @@ class MicRole:
         direct, self._direct, self._reads = self._direct, None, None
         if direct is not None:
             await direct.close()
-        etcd, self._etcd = self._etcd, None
-        if etcd is not None:
-            await etcd.close()
+        await self._etcd.serve(None)
         self._move.copies.active, self._passing = False, None
         self._move.copies.disconnect_all()
         if self._artifacts is not None:

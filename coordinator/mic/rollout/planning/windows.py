@@ -338,9 +338,10 @@ def _obstacles_to_waiting(ctx: context.RequestContext, proposal: request.Proposa
     if has_moves and proposal.policy.from_document and len({one.window if one else "" for one in own}) > 1:
         yield "a role moves, and the applications that the change concerns have different windows"
     for change in difference.roles:
-        if (
-            change.placed or active.roles[change.role]
-        ).type == core_params.MIC and change.action is not diff.RoleAction.HOT:
+        # A standby looks up the leader's etcd port in the active document, so a parameter cannot wait either.
+        if (change.placed or active.roles[change.role]).type == core_params.MIC and (
+            change.action is not diff.RoleAction.HOT or any(one.path.startswith("params.") for one in change.changes)
+        ):
             yield f"{change.role} is a coordinator"
         if change.old is None or change.new is None or change.old.server == change.new.server:
             continue

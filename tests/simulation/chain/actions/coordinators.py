@@ -128,7 +128,7 @@ def open_shops_at_head_office(world):
 
 @registry.action(weight=0, options=registry.options)
 def release_with_coordinators(world, options):
-    """One change restarts the shops and all coordinators."""
+    """One change restarts the shops and reloads all coordinators."""
     number = world.number
 
     def edit(wanted):

@@ -22,7 +22,7 @@ def _add_relay(_world, wanted, server):
     document.place(wanted, f"ic-{server}", server, {"type": "ic", "order": 2})
 
 
-def _restart_coordinator(_world, wanted, _server):
+def _change_coordinator(_world, wanted, _server):
     wanted["roles"]["mic1"]["params"] = {"etcd_certificates": False}
 
 
@@ -38,7 +38,7 @@ CHANGES = {
     "address": _change_address,
     "relay": _add_relay,
     "move": _move_relay,
-    "mic": _restart_coordinator,
+    "mic": _change_coordinator,
     "forced": _force_address,
 }
 

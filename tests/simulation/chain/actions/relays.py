@@ -1,6 +1,6 @@
 """One relay of a site loses its line to the head office, while the site's own network keeps working."""
 
-from tests.simulation.chain import registry
+from tests.simulation.chain import document, registry
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import network
 from tests.simulation.linux.kernel import KERNEL
@@ -86,10 +86,16 @@ def _expect_delivery(world, site):
 
 @registry.action(weight=2, needs=lambda draw: draw.chain.keys and _has_two_relays(draw), site=_site_with_two_relays)
 def open_relay_ports(world, site):
-    def edit(document):
-        for name, role in document["roles"].items():
+    def edit(wanted):
+        for name, role in wanted["roles"].items():
             if name.startswith(f"ic-{site}"):
                 role["params"] = {"etcd_port": 2479}
 
     world.apply(edit, "--now")
     world.wait(5)
+
+
+@registry.action(weight=0, site=registry.site)
+def add_web_role_to_relay_server(world, site):
+    """The relay restarts, because both roles share a worker process."""
+    world.apply(lambda wanted: document.place(wanted, f"ws-{site}a", f"{site}a", {"type": "ws", "order": 2}))

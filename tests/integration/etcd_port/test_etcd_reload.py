@@ -1,0 +1,105 @@
+"""A running coordinator or site relay opens, moves and closes its etcd port."""
+
+import socket
+import ssl
+
+import aiohttp
+import msgspec
+import pytest
+
+from bench import ports
+from coordinator import role
+from coordinator.config import core_params
+from coordinator.runtime.relay import ic, relay_etcd
+from coordinator.runtime.roles import etcd_relay, mic
+from tests.integration.servers import test_mic_roles as roles
+from tests.support import conditions
+
+pytestmark = [pytest.mark.integration, pytest.mark.anyio]
+ROLES = pytest.mark.parametrize(
+    ("kind", "params"), [(mic.MicRole, core_params.MicParams), (ic.IcRole, core_params.IcParams)], ids=["mic", "ic"]
+)
+
+
+@pytest.fixture
+async def server(tmp_path, monkeypatch):
+    monkeypatch.setattr(etcd_relay, "LISTEN_RETRY_S", 0.01)
+    monkeypatch.setattr(relay_etcd, "RENEWAL_CHECK_S", 0.01)
+    async with roles.first_server(tmp_path) as (first, _):
+        yield first
+
+
+async def change(instance, **changes):
+    old = instance._params
+    assert await instance.apply(old, msgspec.structs.replace(old, **changes)) == role.AppliedHot()
+
+
+async def reaches(instance, health, code=""):
+    await conditions.eventually(lambda: (instance.report().health, instance.report().code) == (health, code))
+
+
+def is_open(port):
+    with socket.socket() as probe:
+        return probe.connect_ex((roles.C1, port)) == 0
+
+
+@ROLES
+async def test_the_etcd_port_opens_moves_and_closes_without_a_restart(server, kind, params):
+    own, first, second = ports.several(3)
+    async with server.running("role", kind(), params(port=own)) as instance:
+        driver = instance._driver
+        for port in (first, second, first, None):
+            await change(instance, etcd_port=port)
+            await reaches(instance, "healthy")
+            assert [one for one in (first, second) if is_open(one)] == ([port] if port else [])
+        assert instance._driver is driver
+        assert isinstance(await instance.apply(params(port=own), params(port=first)), role.RestartNeeded)
+
+
+@ROLES
+async def test_a_role_is_degraded_until_its_new_etcd_port_is_free_or_withdrawn(server, kind, params):
+    with socket.create_server((roles.C1, 0)) as other:
+        port = other.getsockname()[1]
+        async with server.running("role", kind(), params(port=ports.free())) as instance:
+            await change(instance, etcd_port=port)
+            await reaches(instance, "degraded", "port_taken")
+            await change(instance, etcd_port=None)
+            await reaches(instance, "healthy")
+            await change(instance, etcd_port=port)
+            await reaches(instance, "degraded", "port_taken")
+            other.close()
+            await reaches(instance, "healthy")
+            assert is_open(port)
+
+
+async def test_a_client_without_a_certificate_loses_its_connection_when_certificates_are_required(server):
+    own, port = ports.several(2)
+    trust = ssl.create_default_context(cafile=server.directory / "identity" / "ca.pem")
+    params = core_params.MicParams(port=own, etcd_port=port, etcd_certificates=False)
+    async with server.running("mic1", mic.MicRole(), params) as instance, aiohttp.ClientSession() as session:
+
+        async def version():
+            async with session.get(f"https://{roles.C1}:{port}/version", ssl=trust) as response:
+                return await response.json()
+
+        assert "etcdserver" in await version()
+        await change(instance, etcd_certificates=True)
+        with pytest.raises(aiohttp.ClientError):
+            await version()
+        await change(instance, etcd_certificates=False)
+        assert "etcdserver" in await version()
+
+
+async def test_the_coordinator_accepts_forwarded_writes_only_while_it_has_an_etcd_port(server):
+    async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=ports.free())) as instance:
+        for port in (ports.free(), None):
+            await change(instance, etcd_port=port)
+            assert (instance._running.mic.write_keys is None) == (port is None)
+
+
+async def test_a_change_does_not_wait_for_a_campaign(server):
+    port = ports.free()
+    async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=ports.free())) as instance:
+        async with instance._campaign_lock:
+            await change(instance, etcd_port=port)
+        assert is_open(port)

@@ -1,0 +1,70 @@
+"""The plan and the forecast say which coordinators and site relays restart for a change of their etcd port."""
+
+import pytest
+
+from coordinator import names
+from coordinator.config import expansion, topology
+from coordinator.config.changes import transition
+from coordinator.config.rules import versions
+from coordinator.runtime import types
+from tests.support import branches, builders
+
+pytestmark = pytest.mark.anyio
+OLD, NEW = 9, 10
+
+
+def with_params(**params_by_role):
+    def change(plain):
+        plain["schema"] = "tiercast/2"
+        for name, params in params_by_role.items():
+            plain["roles"][name]["params"] = params
+
+    return branches.document(change=change)
+
+
+@pytest.mark.parametrize(
+    ("name", "params", "agent", "worker", "expected"),
+    [
+        ("mic1", {"etcd_port": 2379}, NEW, NEW, "hot"),
+        ("mic1", {"etcd_port": 2379}, OLD, OLD, "restart"),
+        ("mic1", {"etcd_certificates": False}, NEW, NEW, "hot"),
+        ("mic1", {"etcd_certificates": False}, NEW, OLD, "restart"),
+        ("mic1", {"port": 7411, "etcd_port": 2379}, NEW, NEW, "restart"),
+        ("ica", {"etcd_port": 2479}, NEW, NEW, "hot"),
+        ("ica", {"etcd_port": 2479}, NEW, OLD, "restart"),
+        ("ica", {"etcd_scopes": True}, OLD, OLD, "hot"),
+    ],
+)
+def test_the_action_depends_on_the_version_of_the_worker_process(name, params, agent, worker, expected):
+    before = with_params()
+    expanded = expansion.expand(before)
+    server = expanded.roles[name].server
+    own = [node.name for node in topology.nodes(expanded, server) if expanded.roles[name] in node.roles]
+    older = {server: versions.InstalledVersions(agent, dict.fromkeys(own, worker))}
+    older[names.ServerName("b1")] = versions.InstalledVersions(OLD)
+    catalogue = {**builders.CATALOGUE, "mic": types.MIC, "ic": types.IC}
+    plan = transition.plan(
+        [transition.DocumentInUse(None, before)], with_params(**{name: params}), catalogue, older=older
+    )
+    assert [(change.role, change.action) for change in plan.difference.roles] == [(name, expected)]
+
+
+async def test_the_forecast_shows_a_restart_only_for_the_older_server():
+    chain = await branches.Chain().open(with_params())
+    chain.agents["b1"].max_protocol = OLD
+    await chain.run(2)
+    port = {"etcd_port": 2379}
+    response = await chain.change(with_params(mic1=port, ica=port, icb=port))
+    actions = {
+        program["role"]: program["action"]
+        for group in response["forecast"]["restarts"]
+        for server in group["servers"]
+        for program in server["programs"]
+    }
+    assert actions == {"mic1": "reload", "ica": "reload", "icb": "restart"}
+
+
+async def test_the_etcd_port_of_a_coordinator_cannot_wait_for_a_window():
+    chain = await branches.Chain().open(with_params())
+    code, _ = await chain.apply(with_params(mic1={"etcd_port": 2379}), window="22:00-05:00")
+    assert code == "refused"
