@@ -9,6 +9,7 @@ Invariants:
 - A forked child touches neither the socket nor the lock of its parent's connection.
 """
 
+import abc
 import collections
 import contextlib
 import itertools
@@ -49,7 +50,7 @@ class Exchange:
         self.is_finished = self.is_stream = False
 
 
-class Connection:
+class Connection(abc.ABC):
     """The part of a connection that does not depend on how its callers wait."""
 
     def __init__(self, connected: ssl.SSLSocket, url: str) -> None:
@@ -287,17 +288,17 @@ class Connection:
 
     # --- for each kind of caller --------------------------------------------------------------------------------------
 
+    @abc.abstractmethod
     async def _wait(self, exchange: Exchange, timeout_s: float) -> None:
         """Wait until the request has a response, the connection has failed or the time is up."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def _flush(self) -> None:
         """Start sending the unsent frames."""
-        raise NotImplementedError
 
+    @abc.abstractmethod
     def _release(self) -> None:
         """Close the sockets once nobody waits for them."""
-        raise NotImplementedError
 
 
 class ThreadConnection(Connection):

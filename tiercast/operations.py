@@ -11,7 +11,7 @@ import msgspec
 
 from tiercast import direct_requests, errors, items, sessions, transactions, transport
 from tiercast.api import base, kv, service_messages
-from tiercast.common import decoding, limits, wording
+from tiercast.common import decoding, limits, redaction, wording
 from tiercast.connection import api_client, key_requests, service_requests, time_limits
 from tiercast.connection.portable import runtimes
 
@@ -203,6 +203,6 @@ def _file(path: str | os.PathLike[str]) -> base.File:
     try:
         return base.File(os.fspath(path), decoding.document(pathlib.Path(path).read_bytes()))
     except OSError as error:
-        raise errors.UsageError(f"cannot read {os.fspath(path)}: {error.strerror}") from error
+        raise errors.UsageError(f"cannot read {os.fspath(path)}: {redaction.reason(error)}") from error
     except decoding.NotTextError as error:
         raise errors.UsageError(f"{os.fspath(path)} is not a text file") from error

@@ -107,6 +107,7 @@ from nodeagent.supervision import (
     server_time,
     spec,
 )
+from tiercast import operations as client_operations
 from tiercast.api import (
     backups,
     base,
@@ -394,6 +395,7 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "answer cfg.show": (headers._WithRevision,),
     "answer servers.enroll": (enroll.Enrollment,),
     "answer domains.export": (domains._Export,),
+    "answer kv.txn": (client_operations._Committed,),
     "problem": (api_client.Problem, https._ApiErrorFields),
     "server status": (leave_system._Status,),
 }
