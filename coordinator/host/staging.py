@@ -20,7 +20,7 @@ FOUND = frozenset({"lost+found"})
 """The entries that a newly created file system has in its root directory. A directory with only these entries
 counts as empty.
 """
-ENTRIES = ("ledger", "store.json", "store", "artifacts", "identity")
+ENTRIES = ("ledger", "store.json", "store", "artifacts", "contexts.yaml", "identity")
 """The possible entries of a new server's directory, in the order in which they are moved there."""
 _STAGE = ".unfinished"
 

@@ -13,7 +13,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.mic.config import drafts
 from coordinator.mic.state import membership, state
-from coordinator.propagation import master
+from coordinator.propagation import coordinator_probe, master
 from coordinator.propagation.parent import requests
 from coordinator.propagation.transfer import encoding
 from tiercast import errors
@@ -36,6 +36,7 @@ class HandoverServer:
         targets = membership.target_servers(past.content, past.expanded)
         served = master.ServedState(past.content, past.expanded, past.rollout, targets)
         self.machine = master.Master(cluster, server, served, bodies)
+        self.machine.probed_state = coordinator_probe.State.STANDBY  # the new members may never start
         self._served = served
         self._clock = clock
         self._act: Callable[[Iterable[object]], None] = _expect_no_outputs

@@ -7,6 +7,7 @@ all coordinators, in case the child does not know them yet, and contains nothing
 from collections.abc import Callable
 
 from coordinator import names
+from coordinator.propagation import coordinator_probe
 from coordinator.propagation.protocol import events, messages, objects
 
 AGAIN_S = 1.0  # a takeover takes some seconds; a child that knows only this MIC retries at this interval
@@ -16,9 +17,13 @@ _IDLE_S = 3600.0
 class Standby:
     """The state machine that the connection driver runs on a standby coordinator."""
 
-    def __init__(self, mics: Callable[[], tuple[objects.ParentAddress, ...]] = tuple) -> None:
-        """Create the state machine. `mics` returns the addresses of all coordinators in the current document."""
-        self._mics = mics
+    def __init__(
+        self, mics: Callable[[], tuple[objects.ParentAddress, ...]] = tuple, has_leader: Callable[[], bool] = bool
+    ) -> None:
+        """Create the state machine. `mics` returns the addresses of all coordinators in the current document, and
+        `has_leader` returns whether a quorum has just confirmed that one of them is active.
+        """
+        self._mics, self._has_leader = mics, has_leader
         self._deadline = 0.0
 
     @property
@@ -33,7 +38,8 @@ class Standby:
         self._deadline = now + _IDLE_S
         if not isinstance(event, events.FrameReceived):
             return ()
-        bye = messages.Bye("this coordinator is a standby", AGAIN_S, self._mics())
+        state = coordinator_probe.State.FOLLOWING if self._has_leader() else coordinator_probe.State.STANDBY
+        bye = messages.Bye(state.value, AGAIN_S, self._mics())
         return (events.Send((event.link,), bye), events.Close(event.link, "stands by"))
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[object, ...]:

@@ -16,7 +16,14 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import core_params, expansion, site_heartbeat, topology
-from coordinator.propagation import application_convergence, convergence, mirror, operations, store_signs
+from coordinator.propagation import (
+    application_convergence,
+    convergence,
+    coordinator_probe,
+    mirror,
+    operations,
+    store_signs,
+)
 from coordinator.propagation.parent import (
     authorization,
     drain,
@@ -164,6 +171,8 @@ class Master:
         self._cluster = cluster
         self._drain = drain.Drain()
         self._recovering = False
+        self.probed_state = coordinator_probe.State.ACTIVE
+        """What a recovery learns if it probes this coordinator. The caller sets it."""
         self._reused_epochs: dict[names.ServerId, int] = {}
         """The servers that reuse ack numbers after a disk loss or restore, each with the boot counter that it
         must exceed.
@@ -182,6 +191,8 @@ class Master:
     def _authorize(
         self, peer: names.ServerId, hello: messages.Hello, proof: events.PeerAuthInfo
     ) -> authorization.Verdict:
+        if hello.kind is coordinator_probe.KIND and self.probed_state is not coordinator_probe.State.ACTIVE:
+            return publisher.Refuse(self.probed_state.value)
         facts = self.convergence.facts.get(peer)
         if facts is not None and facts.heard and facts.ack is not None:
             self.publisher.record_epoch(peer, facts.ack.epoch)  # the welcome needs the server's boot counter

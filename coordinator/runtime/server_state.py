@@ -25,6 +25,8 @@ from tiercast import errors
 from tiercast.common import settings
 
 RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then its successor usually listens
+ISOLATED_FILE = "identity/isolated"
+"""An empty file that marks the server of an isolated copy. A backup of the copy contains it too."""
 
 _LOG = logs.Log("runtime")
 
@@ -87,6 +89,11 @@ class ServerState(msgspec.Struct, frozen=True):
         address = context.address
         shared = bool(address) and ipaddress.ip_address(address).is_loopback
         return driver.DriverEnv(context.clock, context.random, self.own, address if shared else None)
+
+
+def is_isolated(root: effects.Disk) -> bool:
+    """Return whether `server restore --isolated` has created the server."""
+    return root.read(ISOLATED_FILE) is not None
 
 
 def load_for_role(context: role.Context) -> ServerState:

@@ -14,7 +14,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, names
-from coordinator.hop import credentials, driver, resolver
+from coordinator.hop import credentials, driver, resolver, restore_guard
 from coordinator.host import disk, event_loop, lock, logs, proxy_setting, ticks
 from coordinator.propagation.protocol import events, server_status
 from coordinator.support import syscalls
@@ -178,7 +178,7 @@ def run(
     processes before the agent.
 
     Raises `NotFoundError` if the directory has no server, or `InUseError` if its server has left the system.
-    Nothing is created in either case.
+    Nothing is created in either case. Raises `RefusedError` if the server was restored beside a working coordinator.
     """
     if not layout.identity.is_dir():
         hint = (
@@ -213,6 +213,7 @@ def _run_retrying_on_shortage(
     exiting, because the worker processes still need supervision.
     """
     resolver.use_server_directory(layout.root)
+    restore_guard.check_first_start(disk.DirectoryDisk(layout.root), clock.SystemClock())
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
     switching = threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)

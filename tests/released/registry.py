@@ -24,7 +24,7 @@ from coordinator.config import active_references, model, receivers, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
-from coordinator.hop import bundle_forwarder, ledger
+from coordinator.hop import bundle_forwarder, ledger, restore_guard
 from coordinator.host import backup_archive, machine_record
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import reverts
@@ -295,6 +295,7 @@ _JSON: dict[str, Any] = {
     "wait in a lock's queue": kv.AwaitTurn,
     "turn in a lock's queue": kv.Turn,
     "receivers of notifications": receivers.Receivers,
+    "check before the first start": restore_guard.FirstStart,
     "job record": job_folder.Record,
     "job request": job_folder.Request,
     "request for a report of jobs": job_messages.ReportRequest,

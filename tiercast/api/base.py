@@ -523,6 +523,8 @@ class StatusView(msgspec.Struct, frozen=True):
     """All compatibility modes that are on. Coordinators before 0.7.0 report only `compatibility`."""
     lacks_source: bool | msgspec.UnsetType = msgspec.UNSET
     """Present if a recovery has left the active revision without its `tiercast/2` source files."""
+    isolated: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present if the system is a copy that `tiercast server restore --isolated` has created."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -21,11 +21,12 @@ from tiercast.connection import api_client
 
 PATH = f"{api_client.ADMIN}/backups"
 STDOUT = "-"
+_OTHER_COMMANDS = {"export": "coordinator.runtime.server_commands.backup_export:export"}
 
 
-@click.group(cls=command_group.Group)
+@click.group(cls=command_group.Group, commands=command_group.LazyCommands(_OTHER_COMMANDS))
 def backup() -> None:
-    """Create and verify backups of the whole system.
+    """Create, verify and read backups of the whole system.
 
     A backup is one encrypted archive with the keys, the store and the artifacts. To restore it, run `tiercast
     server restore` on the new machine.

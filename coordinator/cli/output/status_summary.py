@@ -250,6 +250,8 @@ def newer_sites(sites: Mapping[str, int]) -> str:
 
 
 def _recovery_notes(view: base.StatusView) -> Iterator[str]:
+    if view.isolated:
+        yield "isolated copy of a backup: it never contacts the system, runs no programs and sends no notifications"
     if view.newer_sites:
         yield f"{newer_sites(view.newer_sites)}; run `tiercast recovery adopt` or `tiercast recovery overwrite`"
     if view.lacks_source:

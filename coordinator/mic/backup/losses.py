@@ -53,7 +53,7 @@ async def find(ctx: context.RequestContext) -> float:
     losses, known, target = ctx.component(Losses), catalogue.from_context(ctx), ctx.state.content.target
     before = losses.secrets, tuple(losses.artifacts), losses.lacks_source
     if losses.source_checked != (version := ctx.state.version):
-        is_lost = bool(await kept_source.revisions_replacing_lost_source(ctx))
+        is_lost = not ctx.deps.is_isolated and bool(await kept_source.revisions_replacing_lost_source(ctx))
         losses.lacks_source = is_lost and ctx.state.latest_rollout.migration is None
         losses.source_checked = version
     if ctx.state.version.generation > 1 and losses.target is not target:  # only a recovery adopts such a revision

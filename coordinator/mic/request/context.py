@@ -33,7 +33,7 @@ from coordinator.mic.state import (
     rollout_progress,
     state,
 )
-from coordinator.propagation import convergence, master
+from coordinator.propagation import convergence, coordinator_probe, master
 from coordinator.propagation.protocol import effective, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
@@ -78,6 +78,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     """The wall-clock time until which the previous coordinator is known to have been the leader."""
     can_listen_on: Callable[[str], bool] = lambda _address: True
     """Returns whether this machine has an IP address."""
+    is_isolated: bool = False
+    """Whether the system is an isolated copy of a backup, whose document must not change."""
 
 
 COORDINATOR = "MIC"
@@ -178,6 +180,8 @@ class RequestContext:
         if past.body:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
+        if recovery:
+            self.master.probed_state = coordinator_probe.State.NEEDS_RECOVERY
         self._driver: Callable[[Iterable[object]], None] = _no_driver
         self.servers = server_requests.ServerRequests(self.master, deps.clock, self.dispatch_outputs, self._authority)
         self.began_at = deps.clock.monotonic()
@@ -508,7 +512,7 @@ class RequestContext:
         if self.recovery:
             return
         _LOG.error("needs recovery", reason=reason)
-        self.recovery = reason
+        self.recovery, self.master.probed_state = reason, coordinator_probe.State.NEEDS_RECOVERY
         if self.mark is not None:
             self.mark.raise_to(high_water_mark.outdated_mark(self.state.content, version, reason))
         self.notifier.notify()

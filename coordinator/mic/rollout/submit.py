@@ -91,6 +91,7 @@ async def submit(ctx: context.RequestContext, caller: context.Caller, change: re
     """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, wait
     for those servers and try once more.
     """
+    _reject_if_isolated(ctx)
     policy.check_options(change.kind, change.options)
     try:
         return await _submit(ctx, caller, change)
@@ -102,6 +103,14 @@ async def submit(ctx: context.RequestContext, caller: context.Caller, change: re
         if not is_about_absence or not await returning.wait_for_reconnect(ctx):
             raise
     return await _submit(ctx, caller, change)
+
+
+def _reject_if_isolated(ctx: context.RequestContext) -> None:
+    if ctx.deps.is_isolated:
+        raise errors.RefusedError(
+            "this system is an isolated copy of a backup, so its document cannot be changed",
+            hint="to replace a lost system, restore the backup without --isolated",
+        )
 
 
 async def _submit(ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest) -> base.Applied:
@@ -336,6 +345,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     """Return what an apply with these options would do. Raises `InvalidError` for an invalid document,
     `UsageError` for invalid options, and `ConflictError` if the change conflicts with a rollout in progress.
     """
+    _reject_if_isolated(ctx)
     options = stages.options_of(arguments)
     change = request.ChangeRequest(
         source=arguments.source,

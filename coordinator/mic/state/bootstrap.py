@@ -20,6 +20,7 @@ from tiercast.common import limits, redaction
 FILE = "identity/seed"
 """The path of the initial configuration (the seed), relative to the server's data directory."""
 GENERATION = 1
+FIRST_VERSION = names.Version(GENERATION, 1)
 AUTHOR = "init"
 _FORMAT = 1
 
@@ -59,6 +60,7 @@ def create_signed_seed(
     document: model.Document,
     token: tokens.Token,
     wall: float,
+    version: names.Version = FIRST_VERSION,
 ) -> Seed:
     """Create and sign the initial configuration (the seed) of a new system. `document` must place the first server,
     `server`, at a site.
@@ -68,8 +70,10 @@ def create_signed_seed(
     signer, body = authority.signer(), model.canonical(document)
     digest = model.digest(body)
     rollout = names.RolloutId(f"r{GENERATION}-init")
-    target = objects.Target(GENERATION, 1, objects.RevisionPointer(1, digest), None, rollout, 0)
-    record = objects.Record(GENERATION, 1, "", digest, len(body), AUTHOR, "the basic document", wall)
+    target = objects.Target(version.generation, 1, objects.RevisionPointer(version.revision, digest), None, rollout, 0)
+    record = objects.Record(
+        version.generation, version.revision, "", digest, len(body), AUTHOR, "the basic document", wall
+    )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     admission = objects.Admission(
         GENERATION,

@@ -317,9 +317,7 @@ async def status(
     *,
     only: frozenset[names.SiteName] | None = None,
 ) -> base.StatusView:
-    """Return the status of the system, or of the sites in `only`, after waiting up to `wait_s` seconds for the
-    coordinator's state to change since the `index` in the request. Raises `NotFoundError` for an unknown site.
-    """
+    """Return the status of all sites or of `only`, after the long poll. Raises `NotFoundError` for an unknown site."""
     await long_poll.wait_until_above(ctx, request.index, request.wait_s)
     await redundancy_warnings.refresh(ctx.root)
     ctx = tracks.context_for_application(ctx, request.application)
@@ -352,6 +350,7 @@ async def status(
         last_backup_age_s=export.age_s(ctx),
         newer_sites=_sites_with_newer_revision(ctx),
         lacks_source=lost.lacks_source or msgspec.UNSET,
+        isolated=ctx.deps.is_isolated or msgspec.UNSET,
         lost_secrets=lost.secrets,
         missing_artifacts=tuple(one.name for one in lost.artifacts),
         programs=_count_servers_by_version(ctx, wanted, sites),

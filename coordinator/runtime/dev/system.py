@@ -71,7 +71,7 @@ def _move(layout: settings.ServerDirectoryLayout, ports: document.Ports) -> None
     from coordinator.runtime.store import adoption, handover, recovery  # noqa: PLC0415 heavy, and rarely needed
 
     env = handover.StoreEnv(layout, clock.SystemClock(), clock.SystemRandom())
-    found = recovery.find_newest_config(env, None)
+    found = recovery.find_newest_config(env, None, supersede=True)
     if found.reason and layout.store.exists():
         raise errors.DamagedError(
             f"the store cannot be read: {found.reason}",

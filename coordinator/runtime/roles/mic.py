@@ -324,7 +324,9 @@ class MicRole:
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
             standby_driver = driver.Driver(
-                standby.Standby(self._mics.known), self._local_state.driver_env(self._context), _reject_output
+                standby.Standby(self._mics.known, lambda: self._waits.code == "standby"),
+                self._local_state.driver_env(self._context),
+                _reject_output,
             )
             handlers: _Handlers = {}
             if isinstance(store, port.External):
@@ -483,6 +485,7 @@ class MicRole:
             copies=self._move.copies,
             previous_leader_until=self._leader_seen.until,
             can_listen_on=machine_addresses.can_listen_on,
+            is_isolated=server_state.is_isolated(local_state.root),
         )
         served = await startup.open_mic(deps, store, _load_local_state(local_state, context))
         assert self._artifacts is not None

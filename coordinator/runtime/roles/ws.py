@@ -92,10 +92,11 @@ class WsRole:
         context.background(functools.partial(credentials.watch, self._local_state, layout, self._on_credentials))
 
     def _announce(self, body: bytes) -> None:
-        """Take the addresses of the web roles from a document."""
+        """Take the addresses of the web roles from a document. An isolated copy announces none."""
         assert self._link is not None
         context = self._context
-        expanded = site_reader.read(body, context.server) if body else None
+        is_announced = body and not server_state.is_isolated(self._local_state.root)
+        expanded = site_reader.read(body, context.server) if is_announced else None
         self._announced = "" if expanded is None else ",".join(admin_access.announced_urls(expanded, context.role))
         self._link.has_alternative = "," in self._announced
 

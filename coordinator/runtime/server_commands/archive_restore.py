@@ -1,4 +1,4 @@
-"""Creates the directory of a lost coordinator from a backup archive. All functions block.
+"""Creates the directory of a lost coordinator, or of an isolated copy, from a backup archive. All functions block.
 
 Invariants:
 
@@ -22,9 +22,8 @@ from coordinator.config import expansion, model, public_addresses
 from coordinator.host import backup_archive, machine_addresses, staging, transfer_rate
 from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime.server_commands import bootstrap, key_backup
-from coordinator.runtime.store import adoption, handover, recovery
+from coordinator.runtime.store import adoption, files, handover, isolated_copy, recovery
 from coordinator.store import commands
-from coordinator.store.backends.raft.disk import snapshot
 from tiercast import errors
 from tiercast.api import backups
 from tiercast.common import clock, settings, wording
@@ -41,6 +40,7 @@ class Request(msgspec.Struct, frozen=True):
     listen_s: float
     address: str = ""
     """The address of this machine, if the operator has given one."""
+    supersede: bool = False
 
     def __repr__(self) -> str:
         return f"Request(file={self.file!r})"
@@ -53,7 +53,40 @@ def restore(
     prints progress.
 
     Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong, `DamagedError`
-    if the archive is corrupt, and `OSError` if the directory cannot be written.
+    if the archive is corrupt, `RefusedError` if the system has a working coordinator, and `OSError` if the directory
+    cannot be written.
+    """
+    with _stage_archive(request, show, say) as (env, _manifest, stored, artifacts):
+        listening = recovery.ListenOptions(
+            request.listen_s, functools.partial(_restored_server_address, request.address)
+        )
+        found = confirm(recovery.search(env, stored, (), say, listening, supersede=request.supersede))
+        _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
+        adoption.adopt(env, found)
+    show(f"restored  {request.layout.root} with {found.version} and {artifacts}")
+
+
+def restore_isolated(request: Request, show: Say, say: Say) -> pathlib.Path:
+    """Restore an archive as an isolated copy, and return the file with the copy's context. Raises the errors of
+    `restore`, except for `RefusedError`.
+    """
+    with _stage_archive(request, show, say) as (env, manifest, stored, artifacts):
+        (original,) = recovery.sources_from_store(stored.state, manifest.cluster)
+        document = model.decode(original.body or b"")
+        address = isolated_copy.choose_address(document, request.address, machine_addresses.ipv4())
+        bootstrap.check_address_and_ports(address)
+        _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
+        url = isolated_copy.create(env, manifest, stored, document, address)
+    show(f"restored  {request.layout.root} with {artifacts}, as an isolated copy at {url}")
+    return request.layout.root / isolated_copy.CONTEXTS_FILE
+
+
+@contextlib.contextmanager
+def _stage_archive(
+    request: Request, show: Say, say: Say
+) -> Iterator[tuple[handover.StoreEnv, backup_archive.Manifest, recovery.StoredState, str]]:
+    """Verify the archive, and write its identity to a directory that becomes the server's when the block ends. Yield
+    that directory, the manifest, the store, and the number of intact artifacts as text.
     """
     root = request.layout.root
     request.layout.check()
@@ -77,14 +110,7 @@ def restore(
         store.check_space(root, manifest.snapshot_bytes + (max(sizes) if manifest.has_increments else sum(sizes)))
         key_backup.write_identity(stage, manifest.identity)
         env = handover.StoreEnv(settings.ServerDirectoryLayout(stage.root), clock.SystemClock(), clock.SystemRandom())
-        listening = recovery.ListenOptions(
-            request.listen_s, functools.partial(_restored_server_address, request.address)
-        )
-        found = confirm(recovery.search(env, stored, (), say, listening))
-        _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
-        adoption.adopt(env, found)
-    artifacts = wording.count(len(manifest.artifacts) - len(missing), "artifact")
-    show(f"restored  {root} with {found.version} and {artifacts}")
+        yield env, manifest, stored, wording.count(len(manifest.artifacts) - len(missing), "artifact")
 
 
 def _read_and_verify_archive(
@@ -93,7 +119,7 @@ def _read_and_verify_archive(
     """Read the whole archive. Return its manifest, its store, and the artifacts whose content it lacks."""
     with request.file.open("rb") as file:
         reader = backup_archive.Reader(file, request.passphrases, _progress("verifying the archive", say))
-        manifest, loaded = reader.manifest, snapshot.decode("the archive's store", b"".join(reader.part()))
+        manifest, loaded = reader.manifest, files.load_archived(reader)
         missing = reader.check_artifacts()
     items = tuple(item for _key, item in loaded.state.keys.pairs())
     if findings := consistency_check.inspect(items, manifest.cluster).findings:
@@ -165,7 +191,8 @@ def _restored_server_address(given: str, server: model.Server) -> str:
         if not (public_addresses.of_server(server) and len(own) == 1):
             raise errors.UsageError(
                 f"the lost server's address {error.message}",
-                hint="give this machine that address, or choose a new address with --address",
+                hint="give this machine that address, or choose a new address with --address; to test the backup "
+                "beside the running system, use --isolated",
             ) from None
         address = own[0]
         bootstrap.check_address_and_ports(address)

@@ -25,6 +25,12 @@ REVISION = click.option(
     ),
 )
 YES = click.option("--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation.")
+SUPERSEDE = click.option(
+    "--supersede",
+    is_flag=True,
+    help="Continue even if the system has a working coordinator. That coordinator then rejects all requests, and the "
+    "keys that only it has are lost.",
+)
 
 
 def listen_option(default: str | None) -> Callable[[_Command], _Command]:

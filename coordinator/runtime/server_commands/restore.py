@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import shlex
 import sys
 
 import click
@@ -23,6 +24,12 @@ from tiercast.common import endpoints, settings
     metavar="ADDRESS",
     help="Give the server this IP address, if this machine does not have the address of the lost one.",
 )
+@click.option(
+    "--isolated",
+    is_flag=True,
+    help="Create a copy for tests, which never contacts the system, runs no programs and sends no notifications.",
+)
+@recovery_options.SUPERSEDE
 @recovery_options.YES
 @click.option(
     "--dir",
@@ -39,24 +46,37 @@ def restore(  # noqa: PLR0913 one parameter per option
     address: str,
     yes: bool,
     directory: str | None,
+    isolated: bool = False,
+    supersede: bool = False,
 ) -> None:
     """Restore a lost coordinator from an archive of `tiercast backup create`.
 
     The command verifies the archive, lets the sites connect, and adopts the newest revision that the archive or a
     site has. If the command is interrupted, run it again.
 
-    Keep the old machine switched off, because two servers must not share one identity.
+    The command and the server's first start fail if the system has a working coordinator. Keep the old machine
+    switched off, because two servers must not share one identity.
     """
     from coordinator.runtime.server_commands import archive_restore  # noqa: PLC0415 heavy, and only this needs it
 
     if address and not endpoints.is_address(address):
         raise errors.UsageError(f"--address: {address[:80]!r} is not an IP address")
+    if isolated and (supersede or revision is not None):
+        raise errors.UsageError(f"--isolated cannot be combined with {'--supersede' if supersede else '--revision'}")
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
     passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
+    request = archive_restore.Request(file, passphrases, layout, listen_s, address, supersede)
+    run = f"tiercast server run{settings.dir_option(directory)}"
+    if isolated:
+        contexts_file = archive_restore.restore_isolated(request, click.echo, recovery_options.print_progress)
+        click.echo(
+            f"next:\n  {run}\n  TIERCAST_CONTEXT_FILE={shlex.quote(str(contexts_file))} tiercast status", err=True
+        )
+        return
     archive_restore.restore(
-        archive_restore.Request(file, passphrases, layout, listen_s, address),
+        request,
         lambda found: recovery_options.confirm_recovery(found, revision, yes=yes),
         click.echo,
         recovery_options.print_progress,
     )
-    click.echo(f"next: tiercast server run{settings.dir_option(directory)}; then check `tiercast status`", err=True)
+    click.echo(f"next: {run}; then check `tiercast status`", err=True)

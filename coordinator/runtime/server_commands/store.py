@@ -271,6 +271,7 @@ def _store_env(directory: str | None) -> "handover.StoreEnv":
 @_KEY
 @recovery_options.listen_option(default=None)
 @recovery_options.REVISION
+@recovery_options.SUPERSEDE
 @recovery_options.YES
 @_DIR
 def recover(  # noqa: PLR0913 one parameter per option
@@ -286,18 +287,21 @@ def recover(  # noqa: PLR0913 one parameter per option
     revision: int | None,
     directory: str | None,
     yes: bool,
+    supersede: bool = False,
 ) -> None:
     """Rebuild the store from the newest configuration on the running servers.
 
-    The coordinator must be stopped. With --into, the command writes the configuration and the history to a
-    different storage backend. This starts a new generation of the configuration.
+    The coordinator must be stopped, and the system must have no other working coordinator. With --into, the command
+    writes the configuration and the history to a different storage backend. This starts a new generation of the
+    configuration.
 
     If sites are behind NAT, use --listen. Without that option, a site that cannot be queried is taken back to the
     recovered revision even if it runs a newer one.
     """
     import sys  # noqa: PLC0415 as above
 
-    from coordinator.host import lock  # noqa: PLC0415
+    from coordinator.host import disk, lock  # noqa: PLC0415
+    from coordinator.runtime import server_state  # noqa: PLC0415
     from coordinator.runtime.store import adoption, engine, etcd, recovery  # noqa: PLC0415 as above
     from tiercast.common import endpoints  # noqa: PLC0415
 
@@ -311,13 +315,15 @@ def recover(  # noqa: PLR0913 one parameter per option
     if into is not None:
         etcd_access = engine.access_from_options(into, ca_file, user_file, cert_file, key_file)
     if etcd_access is not None:
+        if server_state.is_isolated(disk.DirectoryDisk(current_store.layout.root)):
+            raise errors.RefusedError("an isolated copy cannot use etcd, where it could replace the system's store")
         etcd.check_prefix_owner(etcd_access, current_store.cluster)
     env = _store_env(directory)
     if yes or sys.stdin.isatty():
         lock.DirectoryLock(env.layout.root).release()  # refuses at once, and not after the wait for other servers
     listening = None if listen_s is None else recovery.ListenOptions(listen_s)
     result = recovery.find_newest_config(
-        env, file, addresses, etcd_access, recovery_options.print_progress, listen=listening
+        env, file, addresses, etcd_access, recovery_options.print_progress, listen=listening, supersede=supersede
     )
     result = recovery_options.confirm_recovery(result, revision, yes=yes)
     note = adoption.adopt(env, result, etcd_access)

@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import effects, names
 from coordinator.config import expansion, model, topology
-from coordinator.hop import ledger
+from coordinator.hop import ledger, restore_guard
 from coordinator.host import disk, lock
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, holds, keys, records
@@ -46,6 +46,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
     with lock.DirectoryLock(ground.layout.root):
         local_state = server_state.load(ground.layout, ground.clock)
         puts = _initial_puts(ground, local_state, result)
+        restore_guard.schedule_check(local_state.root, result.coordinators, result.trust.content.roots)
         if (
             renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
         ) is not local_state:
@@ -109,7 +110,7 @@ def _write_local_cache(
     ledger.ConfigCache(disk.DirectoryDisk(env.layout.ledger)).store(raws, body, ())
 
 
-def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
+def with_puts(state: mvcc.State, operations: tuple[commands.Operation, ...]) -> mvcc.State:
     """Return the state after applying `operations` as one transaction, without the usual size limit."""
     unsealed = msgspec.structs.replace(state, sealed=())
     after, result = mvcc.apply(unsealed, commands.Txn((), operations))
@@ -174,7 +175,7 @@ def _sign_in_new_generation(
     assert best.content.record is not None
     assert best.content.target is not None
     old_record, old_target = best.content.record.content, best.content.target.content
-    message = _recovery_message(best.version, old_record.message)
+    message = result.message or _recovery_message(best.version, old_record.message)
     record = msgspec.structs.replace(
         old_record,
         generation=version.generation,

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from coordinator import names
+from coordinator.host import backup_archive
 from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
@@ -75,6 +76,15 @@ def read(directory: files.Files, cluster: names.ClusterId) -> MemberImage:
             state, _result = mvcc.apply(state, commands.decode(entry.data))
     size = sum(len(directory.read(name)) for name in directory.names())
     return MemberImage(recovered.identity, recovered.term, recovered.vote, held_log.last, state, records, size)
+
+
+def load_archived(reader: backup_archive.Reader) -> snapshot.LoadedSnapshot:
+    """Read the snapshot that follows the manifest of a backup archive. Raises `DamagedError` if it is corrupt."""
+    data = b"".join(reader.part())
+    try:
+        return snapshot.decode("the archive's store", data)
+    except errors.DamagedError as error:
+        raise errors.DamagedError(error.message, hint="use another backup") from error
 
 
 def load_snapshot(file: pathlib.Path) -> snapshot.LoadedSnapshot:

@@ -8,9 +8,11 @@ Invariants:
 
 - Only verified objects are used.
 - The search changes nothing, neither here nor on another server.
+- Unless it is meant to supersede them, the search fails beside working coordinators.
 """
 
 import functools
+import itertools
 import pathlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -21,13 +23,13 @@ import msgspec
 from coordinator import names
 from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
-from coordinator.hop import ledger
+from coordinator.hop import ledger, restore_guard
 from coordinator.host import disk, safe_files
 from coordinator.mic.rollout.rules import recovered_limits
 from coordinator.mic.state import bootstrap, chunks, keys, membership, records
 from coordinator.propagation import mirror, roll_call
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import by_application, effective, messages, objects, restarts
+from coordinator.propagation.protocol import by_application, effective, events, messages, objects, restarts
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, listening
 from coordinator.store import commands, mvcc
@@ -99,6 +101,10 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     """The servers that connected and were denied, each with the reason."""
     replacement: bytes = b""
     """The document to adopt instead of the chosen one, because the server must listen on other ports."""
+    message: str = ""
+    """The message of the adopted revision, if it is not that of a recovery."""
+    coordinators: tuple[events.Parent, ...] = ()
+    """The coordinators to probe again at the first start. There are none if the recovery supersedes them."""
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
@@ -183,7 +189,7 @@ class ListenOptions(msgspec.Struct, frozen=True):
     """Returns the address of this machine, given this server's definition in the document."""
 
 
-def find_newest_config(
+def find_newest_config(  # noqa: PLR0913 the last options are given by name
     ground: handover.StoreEnv,
     file: pathlib.Path | None,
     addresses: Sequence[str] = (),
@@ -191,6 +197,7 @@ def find_newest_config(
     say: Callable[[str], None] = lambda _line: None,
     *,
     listen: ListenOptions | None = None,
+    supersede: bool = False,
 ) -> SearchResult:
     """Search for the newest configuration in the local store and on the running servers. If `file` is given, that
     snapshot is read instead of the local store. If the local store is unreadable, the etcd store `into` is read
@@ -200,11 +207,12 @@ def find_newest_config(
     progress line before each wait.
 
     Raises `NotFoundError` if no configuration is found, `InUseError` if the store is open, `DamagedError` if a
-    source is corrupt, and `IdentityError` if a source belongs to another cluster.
+    source is corrupt, and `IdentityError` if a source belongs to another cluster. Unless `supersede` is set, raises
+    `RefusedError` if the system has a working coordinator.
     """
     local_state = server_state.load(ground.layout, ground.clock)
     state, end, reason = _read_stored(ground, local_state, file, into)
-    return search(ground, StoredState(state, end, reason), addresses, say, listen)
+    return search(ground, StoredState(state, end, reason), addresses, say, listen, supersede=supersede)
 
 
 class StoredState(NamedTuple):
@@ -221,12 +229,15 @@ def search(
     addresses: Sequence[str],
     say: Callable[[str], None],
     listen: ListenOptions | None,
+    *,
+    supersede: bool = False,
 ) -> SearchResult:
     """Search for a newer configuration than the one in `stored`. Raises the same errors as `find_newest_config`."""
     progress = _Search(ground, stored.state, say)
     places = [fleet_query.QueryTarget(names.ServerName(""), address) for address in addresses]
     address = "" if listen is None or _newest_usable_source(progress.sources) is None else progress.own_address(listen)
     progress.query(places)
+    probed = () if supersede else progress.check_coordinators()
     if listen is not None:
         address = address or progress.own_address(listen)
         progress.listen(address, listen.limit_s)
@@ -261,6 +272,7 @@ def search(
         address=address,
         running=progress.running,
         refusals=tuple(progress.refusals),
+        coordinators=() if supersede else tuple(dict.fromkeys((*probed, *progress.coordinators))),
     )
 
 
@@ -271,7 +283,7 @@ class _Search:
         self._env, self._print_progress = env, say
         local_state = server_state.load(env.layout, env.clock)
         self.sources = [
-            *_sources_from_store(state, local_state),
+            *sources_from_store(state, local_state.identity.cluster),
             *_sources_from_relay_caches(env, local_state),
             *_sources_from_seed(local_state),
         ]
@@ -296,6 +308,20 @@ class _Search:
                 hint="pass a snapshot with --snapshot FILE, or a running server with --ask ADDRESS",
             )
         return best
+
+    @property
+    def coordinators(self) -> tuple[events.Parent, ...]:
+        """Return the coordinators in all documents that were found, at every address that this server might dial.
+        They include this server, whose original may still be running on another machine.
+        """
+        bodies = {source.content.digest: source.body for source in self.sources if source.body}
+        documents = filter(None, itertools.starmap(authorization.ExpandedDocumentCache().read, bodies.items()))
+        listed = (one for expanded in documents for one in topology.coordinators_for_site(expanded, None))
+        return tuple(dict.fromkeys(events.Parent(one.server, one.address, one.port) for one in listed))
+
+    def check_coordinators(self) -> tuple[events.Parent, ...]:
+        own, clock = self.local_state.own, self._env.clock
+        return restore_guard.check_recovery(own, clock, self.coordinators, self._print_progress)
 
     def query(self, places: Sequence[fleet_query.QueryTarget]) -> None:
         """Query the `places` and the servers of the newest configuration, until no newer one lists more servers."""
@@ -520,7 +546,7 @@ def _read_stored(
     return image.state, image.last, ""
 
 
-def _sources_from_store(state: mvcc.State, local_state: server_state.ServerState) -> tuple[ConfigSource, ...]:
+def sources_from_store(state: mvcc.State, cluster: names.ClusterId) -> tuple[ConfigSource, ...]:
     """Return the configuration in the store's `state` as a recovery source. Return an empty tuple if any part of
     the configuration is missing or fails verification.
     """
@@ -529,7 +555,7 @@ def _sources_from_store(state: mvcc.State, local_state: server_state.ServerState
     if trust is None or target is None:
         return ()
     try:
-        keyring = signing.Keyring.from_trusted_bundle(trust.value, local_state.identity.cluster)
+        keyring = signing.Keyring.from_trusted_bundle(trust.value, cluster)
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
         content = content.with_objects(tuple(mirror.verify(raw, keyring) for raw in raws))

@@ -310,7 +310,7 @@ def test_recovery_from_a_lost_majority_gives_one_member_with_every_acknowledged_
     clusters.until(lambda: trio.mics().get("c1") != "active", lambda: f"no majority: {trio.mics()}")
     trio.document("one-mic.yaml", "alone", "c1")
     trio.operator.types(
-        store_page.block("reports that c2 and c3 did not respond"),
+        store_page.block("reports that c2 and c3 did not respond") + store_page.block("one-mic.yaml --strand"),
         lambda: trio.mics().get("c1") == "active" and clusters.mic_answers(trio.world),
     )
     found = trio.operator.outputs["store recover"]

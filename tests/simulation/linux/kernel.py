@@ -57,6 +57,8 @@ class Machine:
         self.full_folder = ""
         self.processes = {}
         self.last_pid = 100
+        self.dialled = set()
+        """Every address to which the machine has tried to connect."""
 
     @property
     def boot_id(self):

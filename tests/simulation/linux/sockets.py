@@ -110,6 +110,7 @@ class End:
     def send_syn(self, address, port, attempt=0):
         if not self.users:
             return
+        self.machine.dialled.add(address)
         target, seen = NETWORK.find(self.machine, address)
         pair = (self.machine, target)
         if (

@@ -17,6 +17,7 @@ import msgspec
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_dumps, kv_requests
 from coordinator.cli.output import printing
+from coordinator.support import key_lines
 from tiercast import errors
 from tiercast.api import kv as apitypes_kv
 from tiercast.common import decoding, key_names, limits, redaction, wording
@@ -65,7 +66,7 @@ def export(prefix: str) -> int:
                 leased += 1
                 continue
             count += 1
-            console.raw(_format_line(key_requests.key_bytes(item), item.data))
+            console.raw(key_lines.format_line(key_requests.key_bytes(item), item.data))
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {printing.count(count, 'key')}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
@@ -119,15 +120,6 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
 
 
 # --- the file ---------------------------------------------------------------------------------------------------------
-
-
-def _format_line(key: bytes, value: bytes) -> str:
-    """Return the line for a key. It has a value even if that is empty, because an import warns of a missing value."""
-    try:
-        line = Line(key.decode(), value.decode())
-    except UnicodeDecodeError:
-        line = Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")
-    return msgspec.json.encode({"key": line.key, "value": ""} | msgspec.to_builtins(line)).decode() + "\n"
 
 
 def _read_file(path: str) -> kv_dumps.Dump:
