@@ -6,16 +6,18 @@ No fault touches the shop on n1 or separates it from nginx, so a healthy instanc
 import functools
 import os
 import pathlib
+import shutil
 import signal
 import time
 
+from bench.demo import cluster
 from tests.drill import network
 from tests.drill.keys import system as systems
-from tests.support import outage_system
+from tests.support import conditions, outage_system
 
 CUT_S = (3.0, 11.0)
 WEB_PORT = 8443
-UNCONFIRMED = 6  # the exit code
+REFUSED, UNCONFIRMED = 4, 6  # exit codes
 
 
 def _active_server(system):
@@ -96,6 +98,27 @@ def cut_off_web_role(system, rng):
     network.block_port(namespace, WEB_PORT, ())
 
 
+def restore_copy(system, rng):
+    """On the operator's machine, an ordinary restore is refused, and an isolated copy serves the backup's keys."""
+    world, address, value = system.world, system.network.hosts[outage_system.OPERATOR], str(rng.random())
+    if "--isolated" not in world.run("server", "restore", "--help").out:
+        return  # a release before 0.9.0
+    (world.root / "passphrase").write_text("words for the archive\n", encoding="utf-8")
+    archive, directory = (f"{value}.tcb", "--passphrase-file", "passphrase"), ("--dir", str(world.directory("copy")))
+    system.wait(lambda: not world.run("kv", "put", "work/backup", value).code, "a write before the backup")
+    system.wait(lambda: not world.run("backup", "create", "-o", *archive).code, "a backup")
+    restore = ("server", "restore", *archive, "--address", address, "--listen", "1s", "--yes", *directory)
+    if (ran := world.run(*restore)).code != REFUSED:
+        raise conditions.NotReachedError(f"a restore beside the working coordinators was not refused: {ran}")
+    system.run(*restore, "--isolated")
+    world.launch("copy", [*world.inside[outage_system.OPERATOR], cluster.command(), "server", "run", *directory])
+    read = ("kv", "get", "work/backup", "--server", f"https://{address}:{WEB_PORT}")
+    system.wait(lambda: world.run(*read).out.strip() == value, "the copy serves the backup's keys")
+    system.run("server", "stop", *directory)
+    world.helpers.pop().wait()
+    shutil.rmtree(world.directory("copy"))
+
+
 FAULTS = {
     **{
         f"{action.__name__} {noun}": functools.partial(action, kind)
@@ -107,6 +130,7 @@ FAULTS = {
     "cut off the relays": cut_off_relays,
     "cut off a web role": cut_off_web_role,
     "cut the coordinator's power": cut_power,
+    "restore a copy": restore_copy,
     "kill a shop": kill_shop,
     "restart a shop": restart_shop,
 }
