@@ -99,6 +99,9 @@ class Node:
         """Return the inputs for which the disk has space."""
         return inbox
 
+    def send(self, to: str, message: messages.Message) -> None:
+        self.world.send(self.name, to, message)
+
     def crash(self) -> None:
         self.up = False
         self.world.fault_times.append(self.world.now)
@@ -115,7 +118,7 @@ class Node:
         outputs = self.core.handle(messages.Read(ticket), self.clock)
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
-                self.world.send(self.name, output.to, output.message)
+                self.send(output.to, output.message)
         self.perform(outputs)
 
     def process_inputs(self) -> None:
@@ -132,7 +135,7 @@ class Node:
         outputs = [o for event in inbox for o in self.core.handle(event, self.clock)]
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
-                self.world.send(self.name, output.to, output.message)
+                self.send(output.to, output.message)
         written = [o for o in outputs if isinstance(o, messages.Persist)]
         for persist in written:
             self.opened.writer.append(persist.term, persist.vote, persist.cut, persist.entries)
@@ -172,11 +175,11 @@ class Node:
         for output in outputs:
             match output:
                 case messages.Send(to, message, False):
-                    self.world.send(self.name, to, message)
+                    self.send(to, message)
                 case messages.SendChunk(to):
                     chunk = self.outgoing.read_chunk(output)
                     if chunk is not None:
-                        self.world.send(self.name, to, chunk)
+                        self.send(to, chunk)
                 case messages.Commit(entries):
                     self.apply(entries)
                 case messages.Accepted(ticket, position):
@@ -230,7 +233,7 @@ class Node:
     def save_chunk(self, sender: str, chunk: messages.InstallSnapshot) -> None:
         saved = self.incoming.save_chunk(self.core.term, chunk)
         if isinstance(saved, messages.InstallResponse):
-            self.world.send(self.name, sender, saved)
+            self.send(sender, saved)
         elif saved is not None and saved.header.end.index > self.core.commit:
             end, terms = saved.header.end, saved.header.terms
             if self.core.would_discard_committed(sender, end, terms):

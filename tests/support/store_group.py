@@ -54,6 +54,8 @@ class Group:
         self.authority = trustme.CA()
         self.addresses = {name: ("127.0.0.1", ports.free()) for name in members}
         self.stores: dict[str, raft.RaftStore] = {}
+        self.revoked_keys = dict.fromkeys(members, 0)
+        """The number of revoked keys that each member knows."""
         self.stops: list[BaseException] = []
 
     async def make(self, snapshot_file: pathlib.Path | None = None) -> None:
@@ -64,7 +66,9 @@ class Group:
 
     def links(self, name: str, authority: trustme.CA | None = None) -> transport.GroupSettings:
         server, client = contexts(authority or self.authority, name)
-        return raft.GroupSettings(self.addresses, lambda: server, lambda: client, identify)
+        return raft.GroupSettings(
+            self.addresses, lambda: server, lambda: client, identify, lambda: self.revoked_keys[name]
+        )
 
     async def open(self, *names_: str) -> None:
         for name in names_ or self.members:

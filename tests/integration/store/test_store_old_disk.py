@@ -123,3 +123,33 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
     await conditions.eventually(whole)
     assert await group.stores[name].get(b"/later/19") is not None
     await group.close()
+
+
+async def test_an_emptied_member_waits_for_a_member_that_may_still_accept_its_old_disk(tmp_path):
+    group = await started(tmp_path)
+    await group.close("m3")
+    shutil.rmtree(tmp_path / "m3")
+    directory = files.DiskFiles(tmp_path / "m3")
+    identity = journal.Identity(store_group.CLUSTER, "m3", group.members)
+    catching_up.recreate_member(directory, identity, store_disk.SeededRandom(5))
+    directory.close()
+    group.revoked_keys |= {"m1": 1, "m3": 1}
+    await group.open("m3")
+    emptied, greetings = group.stores["m3"], []
+    links = emptied._links[0]
+    on_greeting = links.on_greeting
+    links.on_greeting = lambda sender, greeting: (greetings.append(sender), on_greeting(sender, greeting))
+
+    async def was_rejected_twice():
+        return greetings.count("m2") > 1 and (await emptied.status()).alarms[-1].endswith("heard from m2")
+
+    await conditions.eventually(was_rejected_twice)
+    assert (await emptied.status()).term == 0
+    group.revoked_keys["m2"] = 1
+
+    async def has_caught_up():
+        return not (await emptied.status()).alarms
+
+    await conditions.eventually(has_caught_up)
+    assert await emptied.get(b"/before") is not None
+    await group.close()

@@ -83,8 +83,8 @@ async def retry_while_exhausted(act: Callable[[], Awaitable[None]]) -> None:
 
 
 def recreate_member(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Recreate a Raft member with an empty log. The member is marked as catching up, so it does not vote until it
-    has fetched the log from the other members. Raises `OSError` on failure.
+    """Recreate a Raft member with an empty log. The member is marked as catching up, so it first learns the term from
+    the other members, and does not vote until it has fetched their log. Raises `OSError` on failure.
     """
     write_marker(directory)  # written first, because an empty member would vote without the marker
     journal.create(directory, identity, random).close()

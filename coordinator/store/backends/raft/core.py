@@ -14,6 +14,10 @@ The simulation checks these invariants:
 These invariants assume that disks keep what they acknowledged. If a disk was restored to an older state, its member
 neither votes nor stands for election until it has caught up. A member also never discards an entry that it knows to
 be committed, whichever member is the leader.
+
+An emptied member has also forgotten its term and its vote. It ignores every message until each other member has
+reported its term, and then continues in the highest of those terms, with its vote spent. A majority of reports would
+not be enough, because any other member may be a candidate that still counts a vote from the lost disk.
 """
 
 import enum
@@ -86,6 +90,7 @@ class Core:
         """
         self.leader_state: leadership.LeaderState | None = None
         self._votes_granted: dict[str, bool] = {}
+        self._reported_terms: dict[str, int] = {}
         self._last_leader_contact = float("-inf")
         self.deadline = float("-inf") if not self._others else float("inf")
         """The time at which the next `Tick` is due. The first `Tick` starts the timers."""
@@ -100,6 +105,13 @@ class Core:
     def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
         """Pass one input to the Raft state machine, and return the outputs that the caller must carry out."""
         return tuple(_HANDLERS[type(given)](self, given, now))  # a renamed parameter would need a slow wrapper
+
+    @property
+    def awaited_members(self) -> tuple[str, ...]:
+        """Return the members whose terms an emptied member still needs. For any other member, there are none."""
+        if self.may_vote or self.term or self._voted_for is not None:
+            return ()
+        return tuple(other for other in self._others if other not in self._reported_terms)
 
     # Time.
 
@@ -258,6 +270,8 @@ class Core:
 
     def _on_message(self, event: messages.Received, now: float) -> list[messages.Output]:
         if event.sender not in self._others or event.sender in self.conflicting_members:
+            return []
+        if not self.may_vote and self.awaited_members:
             return []
         return _MESSAGES[type(event.message)](self, event.sender, event.message, now)
 
@@ -498,6 +512,8 @@ class Core:
     def _on_log_summary(self, event: messages.LogSummaryReceived, _now: float) -> list[messages.Output]:
         peer_commit, before = event.summary.committed, self.conflicting_members.get(event.member)
         self.members_with_summary.add(event.member)
+        if self.awaited_members:
+            return self._learn_term(event.member, event.summary.term)
         if self._is_conflicting(peer_commit):
             self.conflicting_members[event.member] = peer_commit
         elif before and (peer_commit.index < before.index or not self.is_missing(peer_commit)):
@@ -511,6 +527,13 @@ class Core:
         if event.summary.term > self.term:
             return []
         return self.leader_state.on_log_summary(event.member, event.summary.last, self.commit)
+
+    def _learn_term(self, member: str, term: int) -> list[messages.Output]:
+        self._reported_terms[member] = max(term, self._reported_terms.get(member, 0))
+        if self.awaited_members:
+            return []
+        self.term, self._voted_for = max(self._reported_terms.values()), self.member
+        return [messages.Persist(self.term, self._voted_for)]
 
     def _on_snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
         assert event.compact_index <= self.commit, "a snapshot contains only committed entries"

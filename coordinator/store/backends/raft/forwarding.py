@@ -159,6 +159,9 @@ class Forwarder:
     def log_summary(self) -> messages.LogSummary:
         return self._member.core.log_summary()
 
+    def is_emptied(self) -> bool:
+        return bool(self._member.core.awaited_members)
+
     def on_log_summary(self, other: str, summary: messages.LogSummary) -> None:
         self._member.on_log_summary(other, summary)
 

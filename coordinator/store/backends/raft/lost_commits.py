@@ -60,6 +60,8 @@ def alarms(raft_core: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
     own = ((recovery_error().message,) if raft_core.is_isolated else ()) + (
         () if raft_core.may_vote else (catching_up.ALARM,)
     )
+    if raft_core.awaited_members:
+        own += (f"this member cannot catch up until it has heard from {', '.join(raft_core.awaited_members)}",)
     return (*own, *lost)
 
 

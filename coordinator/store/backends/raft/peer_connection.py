@@ -69,7 +69,8 @@ class IncomingConnection(asyncio.BufferedProtocol):
         self._host = host
         self._transport: asyncio.Transport
         self._peer = ""
-        self._sender: str | None = None
+        self.sender: str | None = None
+        """The member at the other end, once its greeting has been accepted."""
         self._timer: asyncio.TimerHandle | None = None
         self._stage = memoryview(bytearray(STAGE_BYTES))
         self._staged = 0
@@ -97,6 +98,8 @@ class IncomingConnection(asyncio.BufferedProtocol):
 
     def verify_peer(self) -> None:
         """Close the connection if the peer's certificate no longer belongs to a member."""
+        if self._transport.is_closing():
+            return
         tls: ssl.SSLObject = self._transport.get_extra_info("ssl_object")
         try:
             peer = self._host.identify(tls.getpeercert(binary_form=True))
@@ -110,7 +113,7 @@ class IncomingConnection(asyncio.BufferedProtocol):
     def connection_lost(self, _problem: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._host.on_closed(self, self._sender)
+        self._host.on_closed(self, self.sender)
 
     def get_buffer(self, _sizehint: int) -> memoryview:
         return self._stage[self._staged :] if self._body is None else self._body[self._filled :]
@@ -139,7 +142,7 @@ class IncomingConnection(asyncio.BufferedProtocol):
         position = 0
         while self._staged - position >= HEAD.size and not self._transport.is_closing():
             size, flags = HEAD.unpack_from(self._stage, position)
-            limit = limits.FRAME_BYTES_UNAUTHENTICATED if self._sender is None else FRAGMENT_BYTES
+            limit = limits.FRAME_BYTES_UNAUTHENTICATED if self.sender is None else FRAGMENT_BYTES
             if size > limit:
                 raise errors.ProtocolError(f"a frame from the peer is too large: {size} bytes (limit {limit})")
             begin, end = position + HEAD.size, position + HEAD.size + size
@@ -159,12 +162,12 @@ class IncomingConnection(asyncio.BufferedProtocol):
         self._staged = left
 
     def _on_fragment(self, flags: int, data: bytes | memoryview) -> None:
-        if self._sender is None:
+        if self.sender is None:
             self._on_greeting(bytes(data))
             return
         lane = flags & BULK
         if flags & LAST and not self._parts[lane]:
-            self._host.on_frame(self._sender, _FRAME.decode(data))
+            self._host.on_frame(self.sender, _FRAME.decode(data))
             return
         self._parts[lane].append(data)
         self._sizes[lane] += len(data)
@@ -173,10 +176,10 @@ class IncomingConnection(asyncio.BufferedProtocol):
         if flags & LAST:
             parts = self._parts[lane]
             self._parts[lane], self._sizes[lane] = [], 0
-            self._host.on_frame(self._sender, _FRAME.decode(b"".join(parts)))
+            self._host.on_frame(self.sender, _FRAME.decode(b"".join(parts)))
 
     def _on_greeting(self, data: bytes) -> None:
         self._host.on_greeting(self._peer, data)
-        self._sender = self._peer
+        self.sender = self._peer
         if self._timer is not None:
             self._timer.cancel()

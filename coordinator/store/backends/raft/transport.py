@@ -11,6 +11,8 @@ Invariants:
   one message and one fragment.
 - A small message waits for at most one fragment of a large message.
 - A member that is revoked, or whose CA or key is retired, is disconnected within `CERT_CHECK_INTERVAL_S`.
+- An emptied member takes a peer's term only from a peer that no longer listens to a replaced machine.
+- After the greeting of an emptied member, no earlier frame of that member is delivered.
 """
 
 import asyncio
@@ -49,6 +51,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, metaclass=renamed_fiel
     """The highest feature level that the sender supports."""
     summary: messages.LogSummary | None = None
     """A summary of the sender's log. Older versions do not send this field."""
+    revoked_keys: int = 0
+    """The number of revoked keys that the sender knows. It has closed every connection that used one of them."""
 
 
 class GroupSettings(msgspec.Struct, frozen=True):
@@ -67,6 +71,10 @@ class GroupSettings(msgspec.Struct, frozen=True):
     identify: Callable[[bytes], str]
     """Returns the member that a certificate (DER) currently belongs to, or raises `IdentityError`. It is called
     repeatedly while a connection is open.
+    """
+    count_revoked_keys: Callable[[], int] = int
+    """Returns the number of revoked keys that `identify` rejects, also after a restart. All members learn of the
+    revocations in the same order.
     """
 
 
@@ -89,6 +97,10 @@ class Events(Protocol):
 
     def log_summary(self) -> messages.LogSummary:
         """Return the summary of this member's log that is sent in the first frame of each connection."""
+        ...
+
+    def is_emptied(self) -> bool:
+        """Return whether this member has lost its term, and waits for the terms of the other members."""
         ...
 
     def on_log_summary(self, member: str, summary: messages.LogSummary) -> None:
@@ -180,11 +192,19 @@ class Transport:
         """Keep checking that the peers of open connections are still members."""
         while True:
             await asyncio.sleep(CERT_CHECK_INTERVAL_S)
-            for connection in tuple(self._accepted):
-                connection.verify_peer()
+            self._verify_senders()
             for other, outgoing in self._outgoing.items():
                 if outgoing.is_connected and not self._is_still_member(other, outgoing.certificate):
                     outgoing.close()
+
+    def _verify_senders(self) -> None:
+        for connection in tuple(self._accepted):
+            connection.verify_peer()
+
+    def _greeting(self) -> Hello:
+        if revoked_keys := self._group.count_revoked_keys():
+            self._verify_senders()
+        return msgspec.structs.replace(self._hello, summary=self._events.log_summary(), revoked_keys=revoked_keys)
 
     def _is_still_member(self, other: str, certificate: bytes | None) -> bool:
         try:
@@ -228,8 +248,7 @@ class Transport:
             if self.identify(outgoing.certificate) != other:
                 raise errors.IdentityError(f"a different member responds at the address of store member {other}")
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
-            hello = msgspec.structs.replace(self._hello, summary=self._events.log_summary())
-            _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
+            _write(writer, peer_connection.LAST, _ENCODER.encode(self._greeting()))
             outgoing.open()
             self._events.on_connected(other)
             # The peer never sends on this connection; reading ends when it closes.
@@ -263,6 +282,11 @@ class Transport:
             raise errors.IdentityError(
                 f"the peer's greeting has the wrong protocol version, cluster or member id: {hello}"
             )
+        if hello.revoked_keys < self._group.count_revoked_keys() and self._events.is_emptied():
+            raise errors.IdentityError(f"store member {sender} may still accept a replaced machine")  # it dials again
+        if hello.summary is not None and not hello.summary.term:  # the sender may have been emptied
+            for connection in [one for one in self._accepted if one.sender == sender]:
+                connection.abort()
         self._connection_counts[sender] += 1
         self._events.record_level(sender, hello.level)
         if hello.summary is not None:
