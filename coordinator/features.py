@@ -204,6 +204,7 @@ EARLIER_REVISIONS: Final = behaviour(
 LONG_STOP: Final = behaviour(7, "a stop timeout above 40 s")
 GRANTS: Final = behaviour(8, "a grant", _RUN | AffectedComponents.COORDINATOR)
 ETCD_RELOAD: Final = behaviour(10, "a change of the etcd port without a restart", AffectedComponents.WORKER)
+REPLACEMENT: Final = behaviour(10, "the replacement of a coordinator's machine", _SERVED)
 HANDOVER: Final = behaviour(6, "a handover before the active instance is removed")
 
 

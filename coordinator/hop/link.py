@@ -78,6 +78,9 @@ class LocalCredentials(Protocol):
     @property
     def client(self) -> ssl.SSLContext: ...
 
+    @property
+    def revoked(self) -> frozenset[names.ServerId]: ...
+
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
         """Return the peer's identity after a completed handshake. Raises `IdentityError` if the peer's
         certificate is not trusted.

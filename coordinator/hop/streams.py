@@ -114,6 +114,8 @@ class Stream:
                 )
             if not self._own.counts(self.peer):
                 raise errors.IdentityError("the peer's certificate was issued by a retired CA")
+            if signing.revoked_key(self.peer.key) in self._own.revoked:
+                raise errors.IdentityError("another machine has replaced the peer")
             return await self._read(size)
         except (OSError, TimeoutError, EOFError) as error:
             raise _connection_lost_error(error) from error

@@ -7,11 +7,12 @@ Invariants:
 """
 
 import contextlib
+import functools
 
 import anyio
 import anyio.to_thread
 
-from coordinator import effects
+from coordinator import effects, names
 from coordinator.config import core_params, topology
 from coordinator.host import logs
 from coordinator.mic.request import context
@@ -19,6 +20,7 @@ from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import keys
 from coordinator.mic.state import membership as state_membership
 from coordinator.propagation import mirror
+from coordinator.propagation.parent import authorization
 from coordinator.runtime import server_state
 from coordinator.store import membership, port
 from coordinator.trust import authority, certificates, sealing, signing
@@ -56,6 +58,18 @@ async def load_newest(
     await anyio.to_thread.run_sync(result.save, root)
     _LOG.info("loaded newer authority keys from the store", number=result.number)
     return result
+
+
+async def check_not_replaced(store: port.Store, identity: authority.Identity) -> None:
+    """Raise `IdentityError` if the store has revoked this machine's key. Store errors are propagated."""
+    trust = await store.get(keys.TRUST)
+    if trust is not None and _is_revoked(trust.value, identity.cluster, identity.key_digest):
+        raise errors.IdentityError(authorization.REPLACED)
+
+
+@functools.lru_cache(maxsize=1)  # a standby asks twice a second
+def _is_revoked(trust: bytes, cluster: names.ClusterId, key_digest: str) -> bool:
+    return signing.revoked_key(key_digest) in signing.Keyring.from_trusted_bundle(trust, cluster).revoked
 
 
 async def refresh_pinned_keys(local_state: server_state.ServerState, store: port.Store) -> None:

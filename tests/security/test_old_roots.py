@@ -210,6 +210,9 @@ class Member:
 FAULTS: dict[str, Callable[[Member], object]] = {
     "its CA has gone": lambda one: one.own.trust(one.rotation.roots[1:]),
     "it is revoked": lambda one: one.own.trust(one.rotation.roots, (CHILD,)),
+    "its machine was replaced": lambda one: one.own.trust(
+        one.rotation.roots, (signing.revoked_key(one.rotation.own(one.rotation.old, CHILD).identity.key_digest),)
+    ),
     "its key has changed": lambda one: one.own.pins.update({CHILD: lambda _key: False}),
 }
 

@@ -20,6 +20,10 @@ class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Whether the token also permits the download of a release. Such a token can be created for a server that has
     joined already, if that server was installed with pip.
     """
+    replace: bool = False
+    """Whether the new machine takes the place of a coordinator's dead machine. The old machine's key is revoked when
+    the new machine joins.
+    """
 
 
 class LineMade(msgspec.Struct, frozen=True):

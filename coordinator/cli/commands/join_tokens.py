@@ -36,6 +36,7 @@ def token() -> None:
     epilog=options.examples(
         "tiercast token create --server n1 --install",
         "tiercast token create --server c2,c3",
+        "tiercast token create --server c3 --replace",
         "tiercast token create --site north --install",
         "tiercast token create --server n1 --install --file n1.pyz",
         "tiercast token create --ttl 10m --at 10.2.0.21:7402",
@@ -52,6 +53,11 @@ def token() -> None:
 )
 @options.selector_option(
     "--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet."
+)
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Let the new machine take the place of a coordinator's dead machine, which is then refused permanently.",
 )
 @click.option(
     "--install",
@@ -103,8 +109,10 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
         raise errors.UsageError("--server and --site cannot be combined")
     if file is not None and not (install and (name or site)):
         raise errors.UsageError("--file needs --install, and --server or --site")
-    client = console.client()
     given_names = name_lists.split(name)
+    if given["replace"] and (len(given_names) != 1 or file is not None):
+        raise errors.UsageError("--replace needs --server with one name, and cannot be combined with --file")
+    client = console.client()
     is_several = bool(site) or len(given_names) > 1
     for one in given_names if install else ():
         _warn_if_unlisted(console, client, one)
@@ -117,12 +125,8 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
         )
     is_default = click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
     ttl_s = INSTALL_TTL_S if install and is_default else given["ttl"]
-    bodies = (
-        msgspec.json.encode({"server": one, "ttl_s": ttl_s} | ({"install": True} if install else {})) for one in wanted
-    )
-    made = [
-        client.call(api_client.post(TOKENS, body, console.random.token(16))).as_(servers.LineMade) for body in bodies
-    ]
+    flags = {flag: True for flag in ("install", "replace") if given[flag]}
+    made = [_create_token(console, client, {"server": one, "ttl_s": ttl_s, **flags}) for one in wanted]
     commands = [
         (install_line.line if install else _format_join_command)(one, given["places"] or one.at, given["directory"])
         for one in made
@@ -147,6 +151,21 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
     if not (name or site or form == "name"):
         console.message("the server stays unassigned until you name it: tiercast server accept ID NAME")
     return exits.Exit.OK
+
+
+def _create_token(console: session.Session, client: api_client.Client, body: dict[str, Any]) -> servers.LineMade:
+    try:
+        response = client.call(api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16)))
+    except api_client.ProblemError as error:
+        if api_client.unknown_field(error) != "replace":
+            raise
+        raise errors.RefusedError(
+            "--replace needs version 0.9.0, but an older version runs on a remaining coordinator or web role",
+            hint="upgrade the remaining servers, or apply a document that places the mic role on another server",
+        ) from None
+    if "replace" in body:
+        _warn_of_backlog(console, client, body["server"], "replaced")
+    return response.as_(servers.LineMade)
 
 
 def _servers_to_install(client: api_client.Client, site: str, *, install: bool) -> list[str]:
@@ -278,7 +297,7 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     """
     console = session.current()
     client = console.client()
-    _warn_of_backlog(console, client, name)
+    _warn_of_backlog(console, client, name, "expelled")
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
@@ -309,13 +328,13 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     return exits.Exit.OK
 
 
-def _warn_of_backlog(console: session.Session, client: api_client.Client, name: str) -> None:
+def _warn_of_backlog(console: session.Session, client: api_client.Client, name: str, fate: str) -> None:
     with contextlib.suppress(errors.TiercastError):  # the request to expel the server reports the error
         path = f"{api_client.CFG}/servers/{urllib.parse.quote(name, safe='')}"
         view = client.call(api_client.Ask(path=path, patient=False)).as_(base.Described)
         if (known := view.outbox) and (known.entries or view.reason):
             state = f"has not delivered {known.summary} from its outbox" if known.entries else backlog.UNKNOWN
-            console.message(f"warning: {name} {state}, and cannot deliver them once it is expelled")
+            console.message(f"warning: {name} {state}, and cannot deliver them once it is {fate}")
 
 
 def _server_path(name: str) -> str:

@@ -42,7 +42,9 @@ async def _merge(ctx: context.RequestContext, held: holdings.RelayInventory) -> 
     }
     for signed in verified:
         revoked.update(signed.content.revoked if isinstance(signed, mirror.SignedTrust) else ())
-    for server in sorted(revoked - {ctx.deps.server_id, *before.trust.content.revoked}):
+    own = before.admissions[ctx.deps.server_id].content  # its machine may have been replaced after the backup
+    own_keys = map(signing.revoked_key, (own.key_digest, own.former))
+    for server in sorted(revoked - {own.server_id, *own_keys, *before.trust.content.revoked}):
         await revoke.revoke(ctx, revoke.RECOVERY, server, f"server {server} had been revoked")
     for admission in sorted(admissions, key=lambda admission: admission.serial):
         if admission.server_id != ctx.deps.server_id:  # its key comes from the backup

@@ -23,10 +23,10 @@ from coordinator.config import core_params, expansion, model, topology
 from coordinator.config.migration import mic
 from coordinator.host import logs
 from coordinator.mic.request import context
-from coordinator.mic.servers import rotate_keys, unplaced
+from coordinator.mic.servers import replacement, rotate_keys, unplaced
 from coordinator.mic.state import keys, membership, moves
 from coordinator.propagation import operations
-from coordinator.propagation.protocol import messages, objects, orders
+from coordinator.propagation.protocol import objects, orders
 from coordinator.store import commands, port
 from coordinator.store import membership as store_membership
 from coordinator.trust import sealing
@@ -286,24 +286,11 @@ async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *,
         return ()
     known, result = ctx.state.content.admissions, []
     for store_member in move.new_members:
-        if store_member.server != ctx.deps.server_id and not _runs_mic(ctx, store_member.server):
+        if store_member.server != ctx.deps.server_id and not replacement.runs_mic(ctx, store_member.server):
             name = known[store_member.server].content.name if store_member.server in known else store_member.server
             problem = await send_copy_order(ctx, store_member.server, store_member.address) if late else ""
             result.append(f"{name} does not run its store member yet" + (f": it {problem}" if problem else ""))
     return tuple(result)
-
-
-def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """Return whether the server's ack reports a healthy coordinator on that server.
-
-    A coordinator is healthy only if a majority of the store's members is running. The ack can therefore show that a
-    majority exists even if only the store's leader knows this, and this coordinator does not.
-    """
-    ack = unplaced.ack(ctx, server)
-    if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
-        return False
-    mics = {placed.name for placed in topology.roles_of_type(ctx.state.expanded, core_params.MIC)}
-    return ack.level >= messages.Level.READY or (bool(ack.roles) and mics.isdisjoint(role.role for role in ack.roles))
 
 
 async def _prepare_local_member(

@@ -86,6 +86,17 @@ class Senders:
         predecessor = self.newest_by_name().get(member.name, Record(member.name))
         return Record(member.name, predecessor.cursors, arrived=predecessor.arrived)
 
+    async def forget_machine(self, ctx: context.RequestContext, member: objects.Admission) -> None:
+        """Forget the backlog of a replaced machine, and mark its reported keys as outdated. The cursors stay, because
+        the operator may copy the old outbox to the new machine, whose own entries belong to new runs.
+        """
+        async with self.turn:
+            await self.load(ctx)
+            if (record := self.records.get(member.server_id)) is not None:
+                await self._write(
+                    ctx, member, msgspec.structs.replace(record, remaining=backlog.Backlog(), reported=0.0), ()
+                )
+
     def newest_by_name(self) -> dict[names.ServerName, Record]:
         return {one.name: one for one in sorted(self.records.values(), key=lambda one: one.received)}
 

@@ -5,6 +5,7 @@ server's membership.
 import msgspec
 
 from coordinator import names
+from coordinator.config import topology
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
@@ -13,11 +14,19 @@ from coordinator.store import commands
 from tiercast import errors
 
 
-def name_taken_error(name: names.ServerName) -> errors.ConflictError:
+def name_taken_error(name: names.ServerName, ctx: context.RequestContext | None = None) -> errors.ConflictError:
+    removal = f"remove the existing server first with `tiercast server expel {name}`"
     return errors.ConflictError(
         f"a server named {name} already exists",
-        hint=f"choose another name, or remove the existing server first with `tiercast server expel {name}`",
+        hint=f"choose another name, or {(ctx and replacement_advice(ctx, name)) or removal}",
     )
+
+
+def replacement_advice(ctx: context.RequestContext, name: names.ServerName) -> str:
+    """Return how to replace a server's machine if the server runs one of several coordinators, or an empty string."""
+    coordinators = {one.server for one in topology.master_site_coordinators(ctx.state.expanded)}
+    is_replaceable = name in coordinators and len(coordinators) > 1
+    return f"replace its machine with `tiercast token create --server {name} --replace`" if is_replaceable else ""
 
 
 def sign_all(

@@ -38,7 +38,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         ctx.require_writable()
         member = membership.by_name(ctx.state.content).get(name)
         if member is not None and member.key_digest != key_digest:
-            raise admissions.name_taken_error(name)
+            raise admissions.name_taken_error(name, ctx)
         if member is None:
             new = new_membership_record(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")

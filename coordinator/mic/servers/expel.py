@@ -14,7 +14,7 @@ from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, copies
 from coordinator.mic.restarts import pending
 from coordinator.mic.secrets import delivery
-from coordinator.mic.servers import revoke
+from coordinator.mic.servers import admissions, revoke
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import join_messages, messages, objects
 from coordinator.trust import join_lines
@@ -95,9 +95,10 @@ def _check_not_coordinator(ctx: context.RequestContext, admission: objects.Admis
     """Raise `RefusedError` if the coordinator runs on this server."""
     coordinators = {parent.server for parent in topology.master_site_coordinators(ctx.state.expanded)}
     if admission.server_id == ctx.deps.server_id or admission.name in coordinators:
+        move = "first apply a document that places the mic role on other servers"
         raise errors.RefusedError(
             f"cannot remove {admission.name}, because the coordinator runs on it",
-            hint="first apply a document that places the mic role on other servers",
+            hint=", or ".join(filter(None, (admissions.replacement_advice(ctx, admission.name), move))),
         )
 
 

@@ -14,8 +14,9 @@ from cryptography import exceptions, x509
 
 from coordinator import names
 from coordinator.config import topology
+from coordinator.mic.outbox import senders
 from coordinator.mic.request import context
-from coordinator.mic.servers import admissions, enroll
+from coordinator.mic.servers import admissions, enroll, replacement
 from coordinator.mic.state import join_tokens, membership
 from coordinator.propagation.protocol import join_messages, objects
 from coordinator.store import commands
@@ -53,26 +54,35 @@ async def create(
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
         ctx.require_writable()
-        if not converts:
+        replaces = (await replacement.check(ctx, name)).key_digest if request.replace else ""
+        if not (converts or replaces):
             _check_name_is_free(ctx, name)
         deletes = join_tokens.prune_operations(await join_tokens.scan(ctx.store), wall)
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
         token = join_tokens.JoinToken(
-            line_id, name, caller.name, wall, wall + request.ttl_s, release=release, converts=converts
+            line_id,
+            name,
+            caller.name,
+            wall,
+            wall + request.ttl_s,
+            release=release,
+            converts=converts,
+            replaces=replaces,
         )
-        detail = f"created join token {line_id} for {name or 'any server'}"
+        detail = f"created join token {line_id} {'to replace' if replaces else 'for'} {name or 'any server'}"
         key_is_absent = commands.compare_absent(token.key)
         await ctx.commit(
             context.Change((*deletes, join_tokens.put(token)), ctx.state, (key_is_absent,), caller, detail)
         )
     line = _issue_join_token(ctx, line_id)
-    return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx, name))
+    addresses = _coordinator_addresses(ctx, name, without=name if replaces else "")
+    return servers.LineMade(line_id, line.text, name, token.expires, addresses)
 
 
-def _coordinator_addresses(ctx: context.RequestContext, server: str) -> tuple[str, ...]:
-    """Return the addresses at which a joining server reaches the coordinator's instances."""
+def _coordinator_addresses(ctx: context.RequestContext, server: str, without: str) -> tuple[str, ...]:
+    """Return the addresses at which a joining server reaches the coordinators, except the one on `without`."""
     result = topology.coordinators_for_server(ctx.state.expanded, names.ServerName(server))
-    return tuple(format_address(parent.address, parent.port) for parent in result)
+    return tuple(format_address(parent.address, parent.port) for parent in result if parent.server != without)
 
 
 def format_address(address: str, port: int) -> str:
@@ -88,7 +98,7 @@ def _issue_join_token(ctx: context.RequestContext, line_id: str) -> join_lines.J
 def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
     """Raise `ConflictError` if a current server has this name."""
     if name and name in membership.by_name(ctx.state.content):
-        raise admissions.name_taken_error(name)
+        raise admissions.name_taken_error(name, ctx)
 
 
 async def list_tokens(
@@ -155,10 +165,10 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     async with ctx.write_lock:
         ctx.require_writable()
         token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
-        server_id = (
-            token.server_id if token.key_digest else await _commit_first_token_use(ctx, caller, token, key_digest)
-        )
+        server_id = token.server_id or await _commit_first_token_use(ctx, caller, token, key_digest, public)
         grant = _build_join_grant(ctx, server_id, public)
+    if token.replaces and not token.server_id:
+        await ctx.component(senders.Senders).forget_machine(ctx, ctx.state.content.admissions[server_id].content)
     return join_messages.AuthenticatedGrant(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
 
 
@@ -223,19 +233,28 @@ def _check_usable(token: join_tokens.JoinToken | None, key_digest: str, wall: fl
 
 
 async def _commit_first_token_use(
-    ctx: context.RequestContext, caller: context.Caller, token: join_tokens.JoinToken, key_digest: str
+    ctx: context.RequestContext, caller: context.Caller, token: join_tokens.JoinToken, key_digest: str, public: bytes
 ) -> names.ServerId:
     """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError` if the
-    server's name is taken.
+    server's name is taken, and the errors of `replacement.check`.
     """
-    _check_name_is_free(ctx, token.server)
-    new = enroll.new_membership_record(ctx, token.server, key_digest)
-    used = msgspec.structs.replace(token, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall())
-    detail = f"server {new.name} joined with token {token.id}, created by {token.author}"
-    change = admissions.change(ctx, (new,), caller, detail)
+    if token.replaces:
+        server = await replacement.check(ctx, token.server)
+        if server.key_digest != token.replaces:
+            raise errors.ConflictError(
+                f"the key of {server.name} has changed since this join token was created",
+                hint=f"create a new token with `tiercast token create --server {server.name} --replace`",
+            )
+        change, event = replacement.change(ctx, server, public, key_digest), "was replaced"
+    else:
+        _check_name_is_free(ctx, token.server)
+        server = enroll.new_membership_record(ctx, token.server, key_digest)
+        change, event = admissions.change(ctx, (server,)), "joined"
+    used = msgspec.structs.replace(token, key_digest=key_digest, server_id=server.server_id, used=ctx.clock.wall())
+    detail = f"server {server.name} {event} with token {token.id}, created by {token.author}"
     all_operations = (*change.operations, join_tokens.put(used))
-    await ctx.commit(msgspec.structs.replace(change, operations=all_operations))
-    return new.server_id
+    await ctx.commit(msgspec.structs.replace(change, operations=all_operations, caller=caller, detail=detail))
+    return server.server_id
 
 
 def _build_join_grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes) -> bytes:

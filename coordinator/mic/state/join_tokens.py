@@ -37,6 +37,8 @@ class JoinToken(msgspec.Struct, frozen=True, array_like=True):
     """The reference of the release that the token may download, or an empty string."""
     converts: bool = False
     """Whether the token is for a server that has joined already, and therefore permits only the download."""
+    replaces: str = ""
+    """If the token is for a new machine of an existing server, the digest of the old machine's key."""
 
     @property
     def key(self) -> bytes:

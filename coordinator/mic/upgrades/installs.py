@@ -9,10 +9,11 @@ import hashlib
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
+from coordinator import features, names
 from coordinator.artifacts import messages
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.mic.artifacts import catalogue, releases
+from coordinator.mic.config import known_versions
 from coordinator.mic.request import context
 from coordinator.mic.servers import join
 from coordinator.mic.state import join_tokens, membership
@@ -29,10 +30,14 @@ async def create_token(
     """Create a join token, which with `install` also permits a download. Raises the errors of `join.create`, and
     `NotFoundError` if there is no release to install.
     """
+    if request.replace:
+        coordinators = [one.server for one in topology.master_site_coordinators(ctx.state.expanded)]
+        alternative = "apply a document that places the mic role on another server"
+        known_versions.require_feature_support(ctx, features.REPLACEMENT, coordinators, alternative)
     if not request.install:
         return await join.create(ctx, caller, request)
     name, reference = names.ServerName(request.server), await releases.for_new_servers(ctx, caller)
-    converts = _is_unmanaged(ctx, name)
+    converts = not request.replace and _is_unmanaged(ctx, name)
     installer = hashlib.sha256(await _build_install_script(ctx, reference, converts=converts)).hexdigest()
     made = await join.create(ctx, caller, request, str(reference), converts)
     relays = [one for one in topology.site_relays(ctx.state.expanded, name) if converts or one.server != name]

@@ -22,6 +22,7 @@ from tiercast.common import limits
 NOT_READY_S = 0.5  # a relay without a configuration will have one soon
 REVOKED = "this identity is revoked"
 EXPELLED = "this server is expelled"
+REPLACED = "another machine has replaced this one"
 
 
 LARGE_BYTES = 1024 * 1024  # decoding more than this at once delays the other threads of the interpreter
@@ -107,6 +108,8 @@ def authorize(
     """
     if peer in situation.keyring.revoked:
         return publisher.Refuse(REVOKED, 30.0)
+    if signing.revoked_key(proof.key) in situation.keyring.revoked:
+        return publisher.Refuse(REPLACED, 30.0)
     admission = admission_of(situation, peer, hello)
     if admission is None:
         return publisher.Refuse("unknown server", 5.0)

@@ -53,7 +53,7 @@ from coordinator.runtime.roles import (
     mic_addresses,
     store_move,
 )
-from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
+from coordinator.runtime.store import control_socket, engine, member_details, shared_level, snapshots
 from coordinator.store import port
 from coordinator.support import connection_errors
 from coordinator.trust import authority
@@ -146,9 +146,10 @@ class MicRole:
         endpoint = f"{context.address}:{params.port}"
         try:
             local_state = server_state.load_for_role(context)
+            layout = settings.ServerDirectoryLayout(context.server_directory)
+            await member_details.equip_new_machine(layout, local_state, context.random)
             self._authority = authority.Authority.load(local_state.root)
             self._local_state = local_state
-            layout = settings.ServerDirectoryLayout(context.server_directory)
             self._move = store_move.StoreMove(local_state, layout, context.clock)
             self._artifacts = artifact_services.CoordinatorArtifacts(
                 context, local_state, self._request_context, self._move.copies
@@ -157,6 +158,10 @@ class MicRole:
             etcd_listener.import_in_advance(params)
             await self._load_in_background(endpoint)
         except errors.TiercastError as problem:
+            raise server_state.to_role_error(problem, endpoint) from problem
+        except OSError as problem:
+            if problem.errno != errno.EADDRNOTAVAIL:
+                raise
             raise server_state.to_role_error(problem, endpoint) from problem
 
     async def _load_in_background(self, endpoint: str) -> None:
@@ -205,7 +210,9 @@ class MicRole:
         """Open the local store. Raises the same errors as `engine.open_store`."""
         context = self._context
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        self._store = await engine.open_store(layout, self._local_state, context.clock, context.random)
+        self._store = await engine.open_store(
+            layout, self._local_state, context.clock, context.random, lambda: self._mics.hosts
+        )
         await anyio.to_thread.run_sync(self._move.register_store, self._store)
 
     async def _run_store_tasks(self) -> None:
@@ -424,6 +431,8 @@ class MicRole:
         leader now, or None if it can. Raises `NoQuorumError` if the store has no quorum.
         """
         try:
+            if isinstance(store, port.External):  # the members of the built-in store reject a replaced machine
+                await authority_keys.check_not_replaced(store, self._local_state.own.identity)
             other = await leadership.other_leader_id(store, self._local_state.identity.server_id)
             (self._leader_seen.record_lease_free if other is None else self._leader_seen.record_lease_held)()
             if other is not None and other != self._other[0]:
@@ -494,6 +503,7 @@ class MicRole:
         await export.enable_backups(served.ctx, export.Source(local_state.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
+        self._move.copies.rejoin = functools.partial(member_details.describe, served.ctx, local_state.root)
         leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, local_state.own)
         outboxes = outbox_service.Service(served.ctx, local_state.own)

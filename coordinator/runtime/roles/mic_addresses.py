@@ -8,6 +8,7 @@ parent. In that case, the addresses are read from the store.
 
 import msgspec
 
+from coordinator.config import core_params, topology
 from coordinator.mic.state import bootstrap, keys, state
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import objects
@@ -21,6 +22,8 @@ class MicAddresses:
 
     def __init__(self) -> None:
         self._known: tuple[objects.ParentAddress, ...] = ()
+        self.hosts: tuple[str, ...] = ()
+        """The addresses at which the coordinators reach each other."""
         self._read: int | None = None
         """The store revision of the configuration from which the coordinator addresses were last read."""
 
@@ -37,6 +40,7 @@ class MicAddresses:
             return
         if expanded is not None:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
+            self.hosts = tuple(one.address for one in topology.roles_of_type(expanded, core_params.MIC))
 
     async def ensure_known(self, active: str, store: port.Store) -> None:
         """Make sure that the known coordinator addresses include the server named `active`, by rereading them from

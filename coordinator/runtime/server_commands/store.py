@@ -221,9 +221,9 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     """Rebuild this store member from the other members.
 
-    Use this command after the member's disk was damaged, lost or restored from a backup. The server must be
-    stopped. If this server has lost all of the store's files, pass the handover file from `tiercast store members
-    -o` as FILE.
+    Use this command if the member's files are damaged or lost. If the whole machine is lost, use `tiercast token
+    create --replace` instead. FILE, the handover file from `tiercast store members -o`, is needed only if the files
+    are lost and the other members run a version before 0.9.0.
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 
@@ -234,7 +234,8 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     for line in rejoin.rejoin(_store_env(directory), file):
         click.echo(line)
     click.echo(
-        f"next: tiercast server run{settings.dir_option(directory)}; follow the progress with `tiercast store status`",
+        f"next: tiercast server run{settings.dir_option(directory)}, unless the server is running; follow the "
+        "progress with `tiercast store status`",
         err=True,
     )
 

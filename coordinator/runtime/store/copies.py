@@ -52,6 +52,8 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     whole: bool = False
     """Whether the copy is complete on the server's disk, so that the new group can start there."""
     trouble: str = ""
+    rejoins: bool = False
+    """Whether the server is a member already, and asks only for what it needs to start with an empty disk."""
 
 
 class CopyRefused(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -129,6 +131,7 @@ class CopyServer:
         self._open: set[anyio.CancelScope] = set()
         self.late: Callable[[names.ServerId], LateJoin | None] = _no_late_join
         self.external: Callable[[names.ServerId], Awaitable[EtcdStoreNotice]] | None = None
+        self.rejoin: Callable[[peers.PeerIdentity], Awaitable[Frame]] | None = None
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
         self.reads: Reads = _read_no_key
@@ -190,6 +193,10 @@ class CopyServer:
 
     async def _send_copy(self, stream: streams.Stream) -> None:
         progress = _PROGRESS_DECODER.decode(await stream.receive())
+        if progress.rejoins:
+            response = await self.rejoin(stream.peer) if self.active and self.rejoin else CopyRefused(_PASSIVE)
+            await stream.send(_encode(response))
+            return
         problem = await self._denial_reason(stream.peer)
         if problem:
             await stream.send(_encode(CopyRefused(problem)))

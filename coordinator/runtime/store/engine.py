@@ -6,7 +6,7 @@ Invariant: with either backend, only one process on this server has the store op
 """
 
 import pathlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 import anyio
@@ -146,13 +146,14 @@ async def open_store(
     local_state: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
+    current_hosts: Callable[[], Iterable[str]] = tuple,
 ) -> MicStore:
     """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
     raised only when the store is used.
     """
     etcd_access = load_etcd_settings(local_state.root)
     if etcd_access is None:
-        return await member_setup.open_store(layout.store, local_state, clock, random)
+        return await member_setup.open_store(layout.store, local_state, clock, random, current_hosts)
     from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 an HTTP client, for those who need one
 
     store = etcd.EtcdStore(

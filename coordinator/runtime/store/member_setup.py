@@ -9,10 +9,11 @@ Invariant: the journal lists the members, and a member accepts connections only 
 
 import os
 import pathlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import effects, names
 from coordinator.mic.state import bootstrap
@@ -21,7 +22,7 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import files, journal
-from coordinator.trust import tls
+from coordinator.trust import signing, tls
 from tiercast import errors
 from tiercast.common import limits
 
@@ -34,8 +35,9 @@ async def open_store(
     local_state: server_state.ServerState,
     clock: effects.Clock,
     random: effects.Random,
+    current_hosts: Callable[[], Iterable[str]] = tuple,
 ) -> raft.RaftStore:
-    """Open this server's store member.
+    """Open this server's store member. `current_hosts` returns the coordinators' addresses in the document.
 
     Raises `NotFoundError` if this server is not a member, `InUseError` if another process has the store open,
     `DamagedError` or `IdentityError` if the files are corrupt or belong elsewhere, and `NoSpaceError` or
@@ -49,11 +51,13 @@ async def open_store(
     identity = await _identity(directory)
     if identity is None and not first:
         raise errors.NotFoundError(
-            "this server is not a member of the store",
+            "this server is not a member of the store, or has lost its store; to rebuild a lost store from the other "
+            "members, run `tiercast store rejoin` here",
             hint="run `tiercast store members --set ...` on a current member, then `tiercast store join "
             "FILE` on this server",
         )
     group = None if identity is None or len(identity.members) == 1 else group_settings(identity, local_state, clock)
+    group = group and msgspec.structs.replace(group, current_hosts=current_hosts)
     return await raft.open_store(
         directory, cluster=local_state.identity.cluster, clock=clock, random=random, create=first, group=group
     )
@@ -134,17 +138,21 @@ def group_settings(
         lambda: local_state.own.server_context,
         lambda: local_state.own.client,
         _make_peer_identifier(local_state, {member_id.server: member_id.member for member_id in member_ids}, clock),
+        lambda: sum(entry.startswith(signing.REVOKED_KEY_PREFIX) for entry in local_state.own.revoked),
     )
 
 
 def _make_peer_identifier(
     local_state: server_state.ServerState, members: dict[names.ServerId, str], clock: effects.Clock
 ) -> Callable[[bytes], str]:
-    local_state.own.trust(local_state.content.trust.content.roots, local_state.content.trust.content.revoked)
+    trust = local_state.content.trust.content  # from the start of the process, so `own` may know more revocations
+    local_state.own.trust(trust.roots, local_state.own.revoked.union(trust.revoked))
 
     def identify(certificate: bytes) -> str:
         peer_identity = tls.identity_from_der(certificate, local_state.identity.cluster, clock.wall())
         peer, pinned = peer_identity.server_id, local_state.own.pins.get(peer_identity.server_id)
+        if signing.revoked_key(peer_identity.key) in local_state.own.revoked:
+            raise errors.IdentityError(f"another machine has replaced this machine of server {peer}")
         if pinned is not None and not pinned(peer_identity.key):
             raise errors.IdentityError(f"the key of server {peer} does not match its membership record")
         if not local_state.own.counts(peer_identity):

@@ -22,7 +22,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator.hop import probe, streams
-from coordinator.host import event_loop, logs
+from coordinator.host import event_loop, logs, machine_addresses
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime.store import artifact_copy, copies, engine, handover, next_group
@@ -180,9 +180,8 @@ class StoreReceiver:
                 member_ids = moves.MOVE.decode(item.value).new_members
                 if len(member_ids) > 1 and not obstacle:
                     try:
-                        listening = listening or await probe.listen(
-                            self._order.address, limits.PORT_RAFT, self._here.own
-                        )
+                        if listening is None and not self._has_lost_member_address():
+                            listening = await probe.listen(self._order.address, limits.PORT_RAFT, self._here.own)
                         await self._check_connectivity(member_ids)
                     except errors.TiercastError as problem:
                         obstacle = problem.message
@@ -194,6 +193,12 @@ class StoreReceiver:
                 await self._taken_all.wait()
         if listening is not None:
             listening.close()
+
+    def _has_lost_member_address(self) -> bool:
+        """Return whether the machine lacks the address of its current member, which then listens on the new one."""
+        members = filter(None, map(membership.parse_member, self._taker.position.members))
+        own = (one.address for one in members if one.server == self._here.identity.server_id)
+        return not all(map(machine_addresses.can_listen_on, own))
 
     async def _check_connectivity(self, member_ids: tuple[membership.MemberId, ...]) -> None:
         """Check the connection to each other new member. Raises `UnreachableError` if a member does not respond,

@@ -251,6 +251,7 @@ def search(
     revoked |= membership.replaced_servers(
         signed.content for server, signed in admissions.items() if server not in revoked
     )
+    revoked.discard(signing.revoked_key(progress.local_state.identity.key_digest))  # a backup of a replaced machine
     if progress.local_state.identity.server_id in revoked:
         raise errors.IdentityError(
             f"the server {progress.server} was revoked after this backup; nothing was changed",

@@ -10,32 +10,37 @@ Invariants:
 - The member's old files are moved aside.
 """
 
+import contextlib
 import pathlib
 import shutil
 from collections.abc import Iterator
 
+import anyio
+
 from coordinator import names
 from coordinator.runtime import server_state
-from coordinator.runtime.store import files, handover, member_setup
+from coordinator.runtime.store import control_socket, copies, files, handover, member_details, member_setup
 from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 from tiercast import errors
-
-_FILE_HINT = "pass as FILE the handover file that `tiercast store members -o` wrote, which lists the members"
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     """Replace this server's store member with an empty one that catches up from the other members, and yield the
     output lines. `file` is an optional handover file that lists the members.
 
-    Raises `NotFoundError` if the list of members is missing, `RefusedError` if the store has only one member,
-    `IdentityError` if the file does not list this server, `DamagedError` if a file is corrupt, and `InUseError` if
-    the coordinator is running.
+    Raises `NotFoundError` if the list of members cannot be obtained, `RefusedError` if the store has only one member,
+    `IdentityError` if this server is not a member, `DamagedError` if a file is corrupt, and `InUseError` if the
+    coordinator is running.
     """
     local_state = server_state.load(at.layout, at.clock)
+    if control_socket.send_request(at.layout.socket(control_socket.NAME), control_socket.ControlRequest("status")):
+        raise errors.InUseError(  # it would not hold the lock of a directory that was deleted
+            "the coordinator on this server has its store open", hint="stop it first with `tiercast server stop`"
+        )
     member_setup.finish_interrupted_handover(at.layout.store)
-    identity = _identity(at) if file is None else _identity_from_file(local_state, file)
+    identity = _identity(at, local_state) if file is None else _identity_from_file(local_state, file)
     if len(identity.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
@@ -54,16 +59,15 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     yield f"member    {identity.member} of {len(identity.members)}, without a vote until it has caught up"
 
 
-def _identity(at: handover.StoreEnv) -> journal.Identity:
-    """Read the member's identity from the local store files."""
-    try:
-        with files.lock_directory(at.layout.store) as store_files:
-            identity = journal.read_identity(store_files)
-    except errors.DamagedError as problem:
-        raise errors.DamagedError(problem.message, hint=_FILE_HINT) from problem
-    if identity is None:
-        raise errors.NotFoundError("the list of store members is missing on this server", hint=_FILE_HINT)
-    return identity
+def _identity(at: handover.StoreEnv, local_state: server_state.ServerState) -> journal.Identity:
+    """Read the member's identity from the local store files, or else ask the active coordinator."""
+    with contextlib.suppress(errors.DamagedError, errors.NotFoundError), files.lock_directory(at.layout.store) as local:
+        if (identity := journal.read_identity(local)) is not None:
+            return identity
+    details = anyio.run(member_details.fetch, local_state)
+    if not isinstance(details, copies.LateJoin):
+        raise errors.RefusedError("the store is in etcd, so this server has no member to rebuild")
+    return member_details.identity(local_state, details)
 
 
 def _identity_from_file(local_state: server_state.ServerState, file: pathlib.Path) -> journal.Identity:

@@ -76,6 +76,19 @@ def cut_power(system, _rng):
     system.world.start(server)
 
 
+def replace_member(system, _rng):
+    """The active coordinator's machine loses its disk. Its member of etcd is not affected."""
+    if "--replace" not in system.run("token", "create", "--help").out:  # an earlier release
+        return
+    server = _active_server(system)
+    directory = system.world.directory(server)
+    system.world.cut_power([server])
+    shutil.rmtree(directory)
+    join = system.wait(lambda: system.world.run("token", "create", "--server", server, "--replace").out, "a join token")
+    system.wait(lambda: not system.world.run(*join.split()[1:], "--dir", str(directory)).code, f"the join of {server}")
+    system.world.start(server)
+
+
 def cut_off_coordinator(system, rng):
     server = _active_server(system)
     system.network.unplug(server)
@@ -131,6 +144,7 @@ FAULTS = {
     "cut off a web role": cut_off_web_role,
     "cut the coordinator's power": cut_power,
     "restore a copy": restore_copy,
+    "replace the coordinator's machine": replace_member,
     "kill a shop": kill_shop,
     "restart a shop": restart_shop,
 }

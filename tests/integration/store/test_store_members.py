@@ -291,6 +291,10 @@ def test_standby_takes_over_when_the_active_coordinators_machine_dies(trio: Trio
 
 
 def test_one_command_rebuilds_a_member_from_the_others(trio: Trio) -> None:
+    trio.world.cut_power(["c3"])
+    shutil.rmtree(trio.world.directory("c3") / "store")
+    trio.world.start("c3")
+    clusters.until(lambda: "store rejoin" in trio.world.run("status").out, "the status names the command")
     trio.operator.types(store_page.block("tiercast store rejoin"))
     clusters.until(
         lambda: sorted(trio.mics().values()) == ["active", "standby", "standby"],

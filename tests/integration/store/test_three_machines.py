@@ -1,15 +1,19 @@
-"""Runs the first commands of docs/how-to/high-availability.md on three machines, and switches off each one in turn."""
+"""Runs the first commands of docs/how-to/high-availability.md on three machines, switches off each one in turn, and
+replaces one as docs/how-to/run-a-cluster.md describes.
+"""
 
+import contextlib
 import json
 import pathlib
 import re
 import shlex
+import shutil
 import subprocess
 
 import pytest
 
 from bench.demo import addresses, cluster
-from tests.support import conditions, installation, store_network
+from tests.support import conditions, installation, store_network, store_page
 from tiercast.connection import contexts
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.root, pytest.mark.timeout(480)]
@@ -22,6 +26,16 @@ import asyncio, tiercast, tiercast.aio
 client = tiercast.Client(retry=120)
 client.put("count", str(int(client.get("count").text) + 1))
 print(asyncio.run(tiercast.aio.Client(tiercast.Client(retry=120)).get("count")).text, client.get("count").version)
+"""
+WRITE_UNDER_LOCK = """
+import select, sys, tiercast
+client, count = tiercast.Client(), 0
+with client.lock("writer", ttl=30) as lock:
+    print("locked", flush=True)
+    while not select.select([sys.stdin], [], [], 0.1)[0]:
+        count += 1
+        assert client.txn([lock.condition], [tiercast.Put("written", str(count))]).succeeded
+print(count, client.get("written").version)
 """
 
 
@@ -42,6 +56,36 @@ class Machines:
     def status(self):
         ran = self.run(LAPTOP, "status", "-o", "json")
         return json.loads(ran.out) if ran.code == 0 else None
+
+    def at(self, machine, *words):
+        return self.run(machine, *words, "--dir", str(self.world.directory(machine)))
+
+    def edit(self, script):
+        """Change the active document with a script of sed."""
+        self.world._environment["EDITOR"] = shlex.join(["sed", "-i", script])
+        self.must(LAPTOP, "edit", "--yes")
+
+    def replace_c3(self):
+        """Run the guide's two commands for a machine whose directory is gone."""
+        create, join = store_page.block("tiercast token create --server c3 --replace")
+        printed = conditions.until(lambda: self.run(LAPTOP, *create.words).out, "c3 is offline", WITHIN_S).split()
+        assert (printed[1:3], printed[4::2]) == ([*join.words[:2]], [*join.words[3:-1:2]])
+        assert self.at("c3", *printed[1:]).code == 0
+        self.world.start("c3")
+
+    @contextlib.contextmanager
+    def client_with_lock(self):
+        """Run a client with default settings, none of whose writes may fail or be repeated."""
+        self.run(LAPTOP, "kv", "del", "written")
+        python = [*self.world.inside[LAPTOP], installation.python(), "-c", WRITE_UNDER_LOCK]
+        environment = {contexts.VARIABLE: str(self.world.context_file), "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+        with subprocess.Popen(
+            python, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        ) as client:
+            assert client.stdout.readline() == "locked\n"
+            yield
+            count, version = client.communicate("\n", WITHIN_S)[0].split()
+        assert int(count) == int(version) > 0
 
     def wait_until_whole(self):
         conditions.until(lambda: "converged: 3/3" in self.run(LAPTOP, "status").out, "all servers run", WITHIN_S)
@@ -114,3 +158,54 @@ def test_a_document_without_core_roles_keeps_the_cluster(machines):
     file = machines.world.root / "short.yaml"
     file.write_text("schema: tiercast/2\n")
     assert json.loads(machines.must(LAPTOP, "plan", str(file), "-o", "json").out)["verdict"] == "unchanged"
+
+
+def test_two_commands_replace_a_member_and_the_old_disk_is_refused(machines):
+    world = machines.world
+    machines.edit('1i schema: tiercast/2\\nkeys: {outbox: ["sales/{server}/"]}\n/^schema:/d')
+    assert machines.at("c3", "kv", "send", "sales/", "old", "--wait").code == 0
+    world.cut_power(["c3"])
+    old_disk = world.directory("c3").rename(world.root / "old-disk")
+    conditions.until(lambda: machines.run(LAPTOP, "kv", "get", "count").code == 0, "a coordinator is active", WITHIN_S)
+
+    with machines.client_with_lock():
+        machines.replace_c3()
+        machines.wait_until_whole()
+    assert machines.at("c3", "kv", "send", "sales/", "new", "--wait").code == 0
+    assert machines.must(LAPTOP, "kv", "get", "sales/", "--prefix", "-o", "value").out.split() == ["old", "new"]
+
+    world.cut_power(list(MACHINES))
+    new_disk = world.directory("c3").rename(world.root / "new-disk")
+    old_disk.rename(world.directory("c3"))
+    world.start("c1")
+    world.start("c3")
+    for machine in ("c1", "c3"):
+        conditions.until(lambda m=machine: "no_quorum" in machines.at(m, "store", "status").out, "no quorum", WITHIN_S)
+    alone = machines.at("c3", "store", "status").out
+    world.start("c2")
+    logs = [log for name in ("c1", "c2") for log in (world.directory(name) / "logs").glob("mic*.log")]
+    conditions.until(lambda: any("has replaced this one" in log.read_text() for log in logs), "a refusal", WITHIN_S)
+    assert machines.at("c3", "store", "status").out == alone, "no leader has spoken to the old disk"
+
+    world.cut_power(["c3"])
+    shutil.rmtree(world.directory("c3"))
+    new_disk.rename(world.directory("c3"))
+    world.start("c3")
+    machines.wait_until_whole()
+
+
+@pytest.mark.extended
+def test_the_replacement_can_have_another_address(machines):
+    machines.wait_until_whole()
+    machines.world.cut_power(["c3"])
+    shutil.rmtree(machines.world.directory("c3"))
+    old, new = machines.network.hosts["c3"], "10.91.0.33"
+    for action, address in (("del", old), ("add", new)):
+        subprocess.run([*machines.world.inside["c3"], "ip", "addr", action, f"{address}/24", "dev", "wire"], check=True)
+    machines.world._addresses["c3"] = addresses.ServerAddress("c3", "central", new)
+    machines.replace_c3()
+    with machines.client_with_lock():
+        machines.edit(rf"s/{old}\b/{new}/")
+        machines.wait_until_whole()
+    members = machines.at("c3", "store", "status").out
+    assert (new in members, re.search(rf"{old}\b", members)) == (True, None)

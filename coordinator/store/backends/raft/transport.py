@@ -16,9 +16,11 @@ Invariants:
 """
 
 import asyncio
+import errno
+import itertools
 import ssl
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Final, Protocol
 
 import msgspec
@@ -75,6 +77,10 @@ class GroupSettings(msgspec.Struct, frozen=True):
     count_revoked_keys: Callable[[], int] = int
     """Returns the number of revoked keys that `identify` rejects, also after a restart. All members learn of the
     revocations in the same order.
+    """
+    current_hosts: Callable[[], Iterable[str]] = tuple
+    """Returns the hosts at which the members are meant to be now. A member that has lost its own address listens on
+    one of them, and is dialled there, until the store moves to a group with the new address.
     """
 
 
@@ -149,13 +155,22 @@ class Transport:
 
     async def start(self) -> None:
         """Start listening and dialling. Raises `OSError` if the address is not available."""
-        address = self._group.addresses[self._hello.member]
-        self._accepting = listener.Listener(
-            address, self._group.server_context, lambda: peer_connection.IncomingConnection(self)
-        )
+        addresses = self._possible_addresses(self._hello.member)
+        while self._accepting is None:
+            try:
+                self._accepting = listener.Listener(
+                    addresses.pop(0), self._group.server_context, lambda: peer_connection.IncomingConnection(self)
+                )
+            except OSError as error:
+                if error.errno != errno.EADDRNOTAVAIL or not addresses:
+                    raise
         self._spawn(self._keep_verifying_peers())
         for other, outgoing in self._outgoing.items():
             self._spawn(self._dial(other, outgoing))
+
+    def _possible_addresses(self, member: str) -> list[tuple[str, int]]:
+        own, taken = self._group.addresses[member], {host for host, _port in self._group.addresses.values()}
+        return [own, *((host, own[1]) for host in self._group.current_hosts() if host not in taken)]
 
     def send(self, to: str, frame: messages.Frame) -> None:
         """Queue a frame for the member `to`. The frame is dropped if that member is not connected."""
@@ -220,9 +235,10 @@ class Transport:
     # Sending.
 
     async def _dial(self, other: str, outgoing: "SendQueue") -> None:
-        while True:
+        for attempt in itertools.count():
             try:
-                await self._run_connection(other, outgoing)
+                addresses = self._possible_addresses(other)
+                await self._run_connection(other, outgoing, addresses[attempt % len(addresses)])
             except (OSError, errors.TiercastError, TimeoutError):
                 pass  # offline, or another identity: both may change, so try again
             except Exception as error:  # noqa: BLE001 otherwise this member would never connect again
@@ -235,8 +251,8 @@ class Transport:
                     self._events.on_disconnected(other)
             await asyncio.sleep(self._random.uniform(BACKOFF_MIN_S, BACKOFF_MAX_S))
 
-    async def _run_connection(self, other: str, outgoing: "SendQueue") -> None:
-        (host, port), context = self._group.addresses[other], self._group.client_context()
+    async def _run_connection(self, other: str, outgoing: "SendQueue", address: tuple[str, int]) -> None:
+        (host, port), context = address, self._group.client_context()
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(
                 sock=await tcp.connect(host, port), ssl=context, server_hostname=""
