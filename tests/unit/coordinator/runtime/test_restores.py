@@ -75,7 +75,7 @@ def probe(machine):
 
 
 @pytest.mark.anyio
-async def test_a_coordinator_that_needs_recovery_or_hands_over_its_store_is_not_active():
+async def test_a_coordinator_that_needs_recovery_or_moves_its_store_is_not_active():
     world = mic_world.World()
     mic, _tree = await world.open()
     assert probe(mic.machine) is State.ACTIVE
