@@ -28,8 +28,8 @@ YES = click.option("--yes", is_flag=True, help="Adopt the newest configuration w
 SUPERSEDE = click.option(
     "--supersede",
     is_flag=True,
-    help="Continue even if the system has a working coordinator. That coordinator then rejects all requests, and the "
-    "keys that only it has are lost.",
+    help="Continue even if the system has a working coordinator. Switch that coordinator off before this server "
+    "starts. The keys that only it has are lost.",
 )
 
 
