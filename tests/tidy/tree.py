@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PRODUCT = ("coordinator", "nodeagent", "tiercast", "bench")
-FOLDERS = (*PRODUCT, "tests", "docs", "examples", ".ci")
+FOLDERS = (*PRODUCT, "tests", "docs", "examples", ".ci", "scripts")
 TEXT_SUFFIXES = {
     ".py",
     ".md",

@@ -34,7 +34,7 @@ class Obstacle(msgspec.Struct, frozen=True):
 
     code: str
     """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level`,
-    `site_limit`, `standby` or `release`. Later versions may add values.
+    `site_limit` or `standby`. Later versions may add values.
     """
     message: str
     hint: str
@@ -45,3 +45,5 @@ class Downgrade(msgspec.Struct, frozen=True):
     obstacles: tuple[Obstacle, ...]
     warnings: tuple[str, ...] = ()
     """What stops working after the downgrade, without preventing it."""
+    command: str = ""
+    """The command that downgrades the system, if servers would undo a downgrade by hand."""

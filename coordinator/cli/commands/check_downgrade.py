@@ -30,5 +30,6 @@ def check_downgrade(release: str, form: str) -> int:
         for warning in result.warnings:
             console.message(f"warning: {warning}")
         if not result.obstacles:
-            console.say(f"nothing stands in the way of a downgrade to {release}")
+            means = f" with `{result.command}`, but a downgrade by hand would undo itself" if result.command else ""
+            console.say(f"nothing stands in the way of a downgrade to {release}{means}")
     return exits.Exit.CONFLICT if result.obstacles else exits.Exit.OK

@@ -52,8 +52,6 @@ async def find_obstacles(
             f"{wording.listing(unsettled)}"
         )
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
-    if protocol >= features.UPGRADE.since:  # an older version cannot upgrade itself
-        obstacles += _selected_release_obstacles(ctx, request.release)
     warnings = [warning async for warning in _lost_feature_warnings(ctx, protocol)]
     view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
@@ -61,7 +59,11 @@ async def find_obstacles(
         warnings.append(f"these offline servers wait for a maintenance window, and may restart outside it: {listed}")
     if groups:
         warnings.append("a standby group has no active instance while its servers cannot reach the coordinator")
-    return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
+    upgrades_itself = protocol >= features.UPGRADE.since
+    warning, command = _selected_release_warning(ctx, request.release) if upgrades_itself else ("", "")
+    if warning:
+        warnings.append(warning)
+    return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings), command)
 
 
 async def unreadable_data(ctx: context.RequestContext, protocol: int, store_level: int) -> AsyncIterator[Obstacle]:
@@ -79,25 +81,26 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
 
 
-def _selected_release_obstacles(ctx: context.RequestContext, version: str) -> Iterator[Obstacle]:
-    """Yield an obstacle if servers would leave `version` again, because the revision names another release."""
+def _selected_release_warning(ctx: context.RequestContext, version: str) -> tuple[str, str]:
+    """Return a warning and the command that downgrades the system, if servers would leave `version` again because the
+    revision names another release. This is no obstacle, because scripts run the check before they run that command.
+    """
     releases, view = release_labels.of_document(ctx.state.document), ctx.convergence
     selected = release_labels.version(releases.current)
-    if selected in {"", version}:
-        return
     following = sorted(
         entry.name
         for server, entry in view.targets.items()
         if membership.is_enrolled(server) and ((ack := view.facts[server].ack) is None or ack.platform)
     )
-    if following:
-        is_previous = release_labels.version(releases.previous) == version
-        command = "tiercast upgrade rollback" if is_previous else f"tiercast upgrade tiercast-{version}.tar.zst"
-        message = (
-            f"`tiercast upgrade` has selected version {selected}, so these servers would return to it if you installed "
-            f"{version} by hand: {wording.listing(following)}"
-        )
-        yield Obstacle("release", message, f"resolve any other obstacle, and then downgrade with `{command}`")
+    if selected in {"", version} or not following:
+        return "", ""
+    is_previous = release_labels.version(releases.previous) == version
+    command = "tiercast upgrade rollback" if is_previous else f"tiercast upgrade tiercast-{version}.tar.zst"
+    warning = (
+        f"do not install {version} by hand, because these servers would return to {selected}, which `tiercast upgrade` "
+        f"has selected: {wording.listing(following)}; use `{command}` instead"
+    )
+    return warning, command
 
 
 def _has_weekly_window(document: model.Document) -> bool:

@@ -53,9 +53,12 @@ class System(branches.Chain):
         platform = "" if agent.name in self.unmanaged else str(PLATFORM)
         return msgspec.structs.replace(super()._ack(agent), platform=platform)
 
-    async def downgrade_obstacles(self, version):
+    async def downgrade_command(self, version):
         _, response = await self.ask(Verb.DOWNGRADE, compatibility.CheckDowngrade(release=version))
-        return response["obstacles"]
+        assert response["obstacles"] == [], "scripts run the check before a rollback"
+        command = response.get("command", "")
+        assert not command or command in response["warnings"][-1]
+        return command
 
     async def upload(self, version, **described):
         source, description = release.load_from_folder(
@@ -103,25 +106,24 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
     assert [one["server"] for one in view["servers"] if one["state"] == upgrades.UNMANAGED] == ["b2"]
 
 
-async def test_the_selected_release_is_an_obstacle_to_a_downgrade_until_it_is_rolled_back(system):
-    assert await system.downgrade_obstacles("0.8.0") == []
+async def test_the_check_of_a_downgrade_names_the_command_that_changes_the_selected_release(system):
+    assert await system.downgrade_command("0.8.0") == ""
     for version in ("0.8.0", "1.0"):
         await system.upload(version)
         await system.upgrade(version)
     for version, command in (("0.8.0", "upgrade rollback"), ("0.4.0", "upgrade tiercast-0.4.0.tar.zst")):
-        (obstacle,) = await system.downgrade_obstacles(version)
-        assert (obstacle["code"], command in obstacle["hint"]) == ("release", True)
-    assert await system.downgrade_obstacles("0.3.0") == [], "this version ignores the selected release"
+        assert await system.downgrade_command(version) == f"tiercast {command}"
+    assert await system.downgrade_command("0.3.0") == "", "this version ignores the selected release"
     await system.upgrade(rollback=True)
-    assert await system.downgrade_obstacles("0.8.0") == []
+    assert await system.downgrade_command("0.8.0") == ""
 
 
-async def test_the_selected_release_is_no_obstacle_for_servers_that_were_installed_with_pip(system):
+async def test_servers_that_were_installed_with_pip_can_be_downgraded_by_hand(system):
     await system.upload("1.0")
     await system.upgrade("1.0")
     system.unmanaged = tuple(system.agents)
     await system.run(4)
-    assert await system.downgrade_obstacles("0.8.0") == []
+    assert await system.downgrade_command("0.8.0") == ""
 
 
 async def test_a_rollback_after_a_refresh_undoes_the_change_before(system):
