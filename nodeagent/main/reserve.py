@@ -6,10 +6,10 @@ may take the rest before the next reboot.
 """
 
 import contextlib
-import errno
 import os
 import pathlib
-import tempfile
+
+from nodeagent.servershell.monitoring import full_disk
 
 FOLDER = "reserve"
 FILES, FILE_BYTES = 64, 64 * 1024
@@ -23,7 +23,7 @@ def release(root: pathlib.Path) -> bool:
     """Give up a part of the reserve if the disk is full. Return whether that was necessary and possible."""
     try:
         files = sorted((root / FOLDER).iterdir())[:NEEDED_FILES]
-        if not files or not _is_disk_full(root / FOLDER):
+        if not files or not full_disk.rejects_write(root / FOLDER, NEEDED_FILES * FILE_BYTES):
             return False
         for file in files:
             file.unlink()
@@ -46,13 +46,3 @@ def refill_if_space(root: pathlib.Path) -> None:
 def _has_plenty_of_space(root: pathlib.Path) -> bool:
     disk = os.statvfs(root)
     return disk.f_bavail * disk.f_frsize >= PLENTY_BYTES and (not disk.f_files or disk.f_favail >= PLENTY_INODES)
-
-
-def _is_disk_full(folder: pathlib.Path) -> bool:
-    """Try to allocate what a start needs, because the free space does not show quotas or the blocks kept for root."""
-    try:
-        with tempfile.TemporaryFile(dir=folder) as file:
-            os.posix_fallocate(file.fileno(), 0, NEEDED_FILES * FILE_BYTES)
-    except OSError as error:
-        return error.errno in {errno.ENOSPC, errno.EDQUOT}
-    return False

@@ -128,7 +128,7 @@ class Shell:
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
         self._papers = status.CertificateInfo()
         self._downloads = events.Downloads({})
-        self._is_socket_crowded, self._listener_warning = False, ("", "")
+        self._is_socket_crowded, self._listener_warning, self._full_disk = False, ("", ""), ""
         self._now = 0.0
 
     # --- state -----------------------------------------------------------------------------------------------------
@@ -247,6 +247,11 @@ class Shell:
     def set_listener_warning(self, warning: tuple[str, str]) -> tuple[Output, ...]:
         """Record the code and the message of a warning about the agent's listeners, and send the resulting ack."""
         self._listener_warning = warning
+        return self._send_ack_if_changed()
+
+    def set_full_disk(self, mount: str) -> tuple[Output, ...]:
+        """Record the mount point of a disk that rejects writes, or an empty string, and send the resulting ack."""
+        self._full_disk = mount
         return self._send_ack_if_changed()
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -597,6 +602,7 @@ class Shell:
             downloads=self._downloads.roles,
             progress=self.upgrade,
             desired_version="" if self.upgrade is None else self.upgrade.desired_version(self.expanded),
+            full_disk=self._full_disk,
         )
         return server_ack.build(self.revisions, self.nodes, server)
 

@@ -34,6 +34,7 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     downloads: Mapping[names.RoleName, events.Download]
     progress: upgrade.Progress | None
     desired_version: str
+    full_disk: str = ""
 
 
 def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts) -> messages.AckState:
@@ -48,6 +49,7 @@ def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: Server
         issuer=server.issuer,
         workers=acks.old_workers(nodes),
         platform="" if server.progress is None else server.progress.platform,
+        full_disk=server.full_disk,
     ).for_sending(messages.NO_EPOCH)
     if not verdicts:
         return default

@@ -58,7 +58,14 @@ from nodeagent.servershell.downloads import (
     site_revision,
 )
 from nodeagent.servershell.local import local_keys, local_view, local_writes, restart_notice, view_socket
-from nodeagent.servershell.monitoring import listener_warning, machine_probe, own_metrics, role_metrics, timed
+from nodeagent.servershell.monitoring import (
+    full_disk,
+    listener_warning,
+    machine_probe,
+    own_metrics,
+    role_metrics,
+    timed,
+)
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import on_demand
@@ -314,8 +321,12 @@ class ServerShell:
         self._clock.observe(coordinator_wall, current_since=freshness.received if is_current else None)
 
     def _start_key_tasks(self, tasks: anyio.abc.TaskGroup) -> None:
-        tasks.start_soon(self._keys.run)
-        tasks.start_soon(self._writes.run)
+        disks = full_disk.FullDiskMonitor(
+            self._layout, lambda mount: self.driver.act(self.machine.set_full_disk(mount))
+        )
+        tasks.start_soon(disks.run)
+        tasks.start_soon(self._keys.run, disks.report_failed_write)
+        tasks.start_soon(self._writes.run, disks.report_failed_write)
         on_problem = functools.partial(self._listener_warning.set_problem, "keys")
         tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket), on_problem)
 

@@ -189,8 +189,7 @@ class SiteObservation:
             yield _wrong_clock(name, ack.detail.partition("; ")[0])
         elif reading is not None and (cause := _describe_clock_offset(reading, is_masked=bool(code))):
             yield _wrong_clock(name, cause)
-        if reading is not None:
-            yield from _disk_problems(name, reading)
+        yield from _disk_problems(name, () if reading is None else reading.disks, ack.full_disk)
         until, wall = 0.0 if reading is None else reading.certificate_until, self._ctx.clock.wall()
         if code == messages.EXPIRED or 0 < until < wall + CERTIFICATE_S:
             cause = (
@@ -364,9 +363,13 @@ def _describe_clock_offset(reading: machine_facts.Reading, *, is_masked: bool) -
     return f"the server's clock is about {wording.count(round(offset_s / 60), 'minute')} {direction} the coordinator's"
 
 
-def _disk_problems(server: str, reading: machine_facts.Reading) -> Iterator[_Problem]:
-    for disk in reading.disks:
-        if disk.state in {machine_facts.NEARLY_FULL, machine_facts.READ_ONLY}:
+def _disk_problems(server: str, disks: Iterable[machine_facts.Disk], full_mount: str) -> Iterator[_Problem]:
+    """`full_mount` comes from the server's ack, so it is more recent than the measured `disks`."""
+    if full_mount:
+        summary, cause = f"the disk {full_mount} of {server} is full", "Tiercast cannot write to it; free some space"
+        yield _machine_problem(problems.DISK, server, problems.CRITICAL, summary, cause, f"/{full_mount.lstrip('/')}")
+    for disk in disks:
+        if disk.mount != full_mount and disk.state in {machine_facts.NEARLY_FULL, machine_facts.READ_ONLY}:
             is_read_only = disk.state == machine_facts.READ_ONLY
             severity = problems.CRITICAL if is_read_only or not disk.free_bytes else problems.WARNING
             cause = f"the file system rejects writes, with {disk.summary}" if is_read_only else disk.summary

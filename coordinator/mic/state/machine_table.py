@@ -1,7 +1,7 @@
 """Holds the last known facts about each machine, and decides when to request them again. This module does no I/O.
 
-Invariant: apart from one request after a server connects, the requests for a branch's facts add at most `SHARE` to the
-traffic of the branch's heartbeats.
+Invariant: apart from one request after a server connects or its full disk has space again, the requests for a branch's
+facts add at most `SHARE` to the traffic of the branch's heartbeats.
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,6 +34,7 @@ class MachineFactsTable:
         self.unsaved: set[names.ServerId] = set()
         self.low: set[names.ServerId] = set()
         """The servers that have a disk which is nearly full or has become read-only."""
+        self._full: set[names.ServerId] = set()
         self._last_polls: dict[names.ServerId, tuple[float, float, object]] = {}
         """For each server, when it was last queried, the pause until the next request, and its connection at
         the time.
@@ -58,6 +59,12 @@ class MachineFactsTable:
             return True
         polled_at, pause_s, polled_connection = self._last_polls[server]
         return now - polled_at >= (pause_s if polled_connection == connection else RETRY_S)
+
+    def record_full_disks(self, servers: set[names.ServerId]) -> None:
+        """Record which servers report a full disk. When such a report ends, facts about a low disk are outdated."""
+        for server in (self._full - servers) & self.low:
+            self._last_polls.pop(server, None)
+        self._full = servers
 
     def record_poll(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
         self._last_polls[server] = now, pause_s, connection

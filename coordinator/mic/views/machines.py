@@ -52,6 +52,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
         and (ack := facts.ack)
         and ack.max_protocol >= operations.MACHINE.since
     }
+    table.record_full_disks({one for one in connections if (ack := observed.facts[one].ack) and ack.full_disk})
     due = list(itertools.islice((one for one in connections if table.is_due(one, connections[one], now)), AT_ONCE))
     if due:
         sizes = collections.Counter(item.site for item in observed.targets.values())

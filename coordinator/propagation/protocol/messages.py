@@ -252,6 +252,10 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False, metaclass
     """The state of each application, unless all are in the same state. The other fields then summarise these parts;
     see `by_application`.
     """
+    full_disk: str = ""
+    """The mount point of a disk that rejects the server's writes. It is not a `code`, because a role's code would hide
+    it, and because it must not affect a rollout. Agents and relays before 0.9.0 omit the field.
+    """
 
     def for_sending(self, epoch: names.Epoch) -> "AckState":
         """Return the ack with this epoch, and with the Tiercast version and the protocol of this process."""

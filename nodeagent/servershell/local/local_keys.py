@@ -156,13 +156,14 @@ class PublishedKeysReplica:
         self._published: tuple[bytes, ...] = ()
         self._granted: dict[int, tuple[bytes, ...]] = {}
         self.listed = anyio.Event()
-        copy = replica.Replica(layout.published, ground.clock)
+        copy = self._copy = replica.Replica(layout.published, ground.clock)
         self.reader = Reader(copy, lambda: self._published)
         self._follower = follower.Follower(copy, ground, shell.me.cluster)
         self.adopt = self._follower.adopt
 
-    async def run(self) -> None:
+    async def run(self, on_failed_write: Callable[[], None] = lambda: None) -> None:
         """Keep this server's copy of the published keys up to date until the task is cancelled."""
+        self._copy.on_problem = lambda: on_failed_write() if self._copy.problem else None
         self.notify()
         await self._follower.run()
 

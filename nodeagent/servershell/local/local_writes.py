@@ -39,8 +39,9 @@ class LocalWrites:
         self.backlog = self._uplink.pending_backlog
         self.close = self._spool.seal
 
-    async def run(self) -> None:
+    async def run(self, on_failed_write: Callable[[], None] = lambda: None) -> None:
         """Deliver what programs have written, until the task is cancelled."""
+        self._spool.on_failed_write = on_failed_write
         self.notify()
         await self._uplink.run()
 

@@ -66,6 +66,7 @@ class Spool:
         """Is set and replaced after each write and each receipt."""
         self.awaited = anyio.Event()
         """Is set while a program waits for the coordinator."""
+        self.on_failed_write: Callable[[], None] = lambda: None
         self._waiters = 0
         self._lock = anyio.Lock(fast_acquire=True)
         self._worker: disk_thread.Worker | None = None
@@ -150,6 +151,7 @@ class Spool:
         try:
             return await self._worker.run(run)
         except OSError as error:
+            self.on_failed_write()
             kind = errors.NoSpaceError if errors.lacking(error) else errors.DamagedError
             raise kind(
                 f"the server cannot use its outbox in {self._root}: {redaction.reason(error)}",

@@ -73,3 +73,9 @@ def stay_away(world, site, days):
     cut_line(world, site, SECONDS[0], "both")
     world.wait(8)
     world.skip(days * 86400)
+
+
+@registry.action(weight=0, site=registry.site)
+def meter_line(world, site):
+    """The site's heartbeats, and with them the facts about its machines, become as rare as possible."""
+    world.apply(lambda document: document["sites"][site].update(heartbeat="30s"), "")

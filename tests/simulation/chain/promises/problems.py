@@ -28,9 +28,21 @@ def check(records, status, rows, now):
     for run in _starting_alone(records, rows, now - NOTICE_S, now):
         if not any(_covers(problem, run.site, run.server, run.role) for problem in status["problems"]):
             raise BrokenPromiseError("P4", f"{run.site} has no ready shop, but no problem lists {run.role}")
+    reported = {one["server"] for one in problems if (one["kind"], one["severity"]) == ("disk", "critical")}
+    if unreported := set(_with_full_disks(records, rows, now)) - reported:
+        raise BrokenPromiseError("P4", f"the disks of {sorted(unreported)} are full, but no problem says so")
     for problem in problems:
         if reason := _disproof(records, problem, problems, now):
             raise BrokenPromiseError("P4", f"the problem {problem['id']} ({problem['cause']}) is open, but {reason}")
+
+
+def _with_full_disks(records, rows, now):
+    """Yield the online servers whose disk has been full for long enough, with no other fault on the way."""
+    for row in (row for row in rows if row["site"] and row["presence"] == "online" and row["revision"]):
+        faults = [one for one in records.disturbed(now - RECONNECT_S - NOTICE_S) if one.site in {row["site"], "hq"}]
+        is_only_fault = [(one.kind, one.server) for one in faults] == [("disk", row["server"])]
+        if is_only_fault and faults[0].began_at < now - NOTICE_S and faults[0].ended_at > now:
+            yield row["server"]
 
 
 def _covers(problem, site, server, role):
@@ -146,6 +158,9 @@ def _disproof(records, problem, problems, now):
         one["id"] == f"site_offline/{site}" for one in problems
     ):
         return "its site is offline, which is one problem"
+    is_full = problem["kind"] == "disk" and problem["summary"].endswith(" is full")
+    if is_full and not records.disturbed(now - RECONNECT_S - NOTICE_S):
+        return "no disk is full"
     if problem["kind"] == "role" and problem["severity"] == "critical":
         runs = [run for run in records.running() if (run.role, run.program) == (problem["role"], "shop")]
         is_stable = any(run.serves(now - STABLE_S) and run.serves(now) for run in runs)

@@ -398,3 +398,27 @@ async def test_the_plan_and_the_status_print_the_lines_for_a_missing_web_role():
         request = base.Plan(source=base.Source(files=(mic_world.file(document),)))
         _, plan = await world.ask(served, base.Verb.PLAN, request)
         assert ("c2: [mic2, ws2]" in plan["text"].partition("warning redundancy")[2]) == warns
+
+
+async def test_a_full_disk_in_an_ack_is_one_critical_problem_and_leaves_the_server_converged():
+    chain = await quiet_chain()
+    server = chain.agents["a1"].id
+    before = chain.ctx.convergence.facts[server].sync
+    report(chain, "a1", full_disk="/srv")
+    assert await listed(chain) == {"disk/a1/srv": "critical"}
+    assert chain.ctx.convergence.facts[server].sync is before
+    measure(chain, "a1", disks=(machine_facts.Disk("/srv", 10 * GIB, 4096),))
+    assert await listed(chain) == {"disk/a1/srv": "critical"}
+    report(chain, "a1", full_disk="")
+    measure(chain, "a1", disks=(machine_facts.Disk("/srv", 10 * GIB, 5 * GIB),))
+    assert await listed(chain) == {}
+
+
+def test_facts_about_a_low_disk_are_due_when_the_server_can_write_again():
+    table = machine_table.MachineFactsTable()
+    table.record_response("s1", machine_facts.Facts(0.0, disks=(machine_facts.Disk("/", GIB, 0),)), 0.0, 0.0)
+    table.record_poll("s1", "connection", 0.0, 3600.0)
+    table.record_full_disks({"s1"})
+    assert not table.is_due("s1", "connection", 1.0)
+    table.record_full_disks(set())
+    assert table.is_due("s1", "connection", 1.0)
