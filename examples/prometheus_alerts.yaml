@@ -3,7 +3,7 @@ groups:
   - name: tiercast
     rules:
       # The open problems: failed programs and jobs, offline sites, standby groups, rollouts, disks, clocks, certificates,
-      # backups and the store. While no coordinator is measured, the last known problems stay open.
+      # tokens, backups and the store. While no coordinator is measured, the last known problems stay open.
       - record: tiercast:problem_level
         expr: >-
           max by (id, kind, site, server, role, application) (tiercast_problem_level)
@@ -70,3 +70,13 @@ groups:
         annotations:
           summary: The job {{ $labels.role }} has had no known success for two days
           command: tiercast jobs {{ $labels.role }}
+
+      # A token that lasts less than a week opens no problem. This rule covers such a token while a program uses it.
+      - alert: TiercastTokenExpires
+        expr: >-
+          max by (id, account) (tiercast_token_end_timestamp_seconds{kind="api"}) - time() < 3600
+          and on (id) time() - tiercast_token_last_use_timestamp_seconds < 600
+        labels: {severity: warning}
+        annotations:
+          summary: The token {{ $labels.id }} of {{ $labels.account }} is in use and expires within an hour
+          command: tiercast admin token renew {{ $labels.id }}

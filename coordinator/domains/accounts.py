@@ -175,6 +175,8 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     """The sites to which the token's account is limited."""
     groups: tuple[str, ...] = ()
     """For a single sign-on session, the user's groups that grant the session its rights."""
+    has_certificate: bool | None = None
+    """Whether a client certificate was issued for the token, or None if a release before 0.9.0 wrote the record."""
 
     @property
     def key(self) -> bytes:
@@ -201,6 +203,10 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
         (`sites`). The token's access role never rises above its `cap`.
         """
         return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
+
+    def renewed(self, wall: float) -> "TokenRecord":
+        """Return a copy of the record that is valid for its original lifetime from now on."""
+        return msgspec.structs.replace(self, made=wall, expires=wall + self.expires - self.made)
 
     def is_expired(self, wall: float) -> bool:
         return bool(self.expires) and wall >= self.expires

@@ -30,7 +30,7 @@ from coordinator.mic.members import finish
 from coordinator.mic.migration import admin_endpoints
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
-from coordinator.mic.problems import notifying
+from coordinator.mic.problems import notifying, of_tokens
 from coordinator.mic.programs import active_roles, followers
 from coordinator.mic.recovery import newer_sites
 from coordinator.mic.remote import sessions as remote_sessions
@@ -112,6 +112,7 @@ CONTROLLERS = (
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
+    controllers.Controller("tokens", of_tokens.follow, needs_writable=False),
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.reencrypt),
     controllers.Controller("newer sites", newer_sites.reconcile),

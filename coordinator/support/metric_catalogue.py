@@ -106,6 +106,10 @@ SYSTEM = {
         "When the CA (`authority`) expires, and the earliest expiry time of any server certificate (`server`)",
         ("certificate",),
     ),
+    "token_end_timestamp_seconds": Metric("When each API token or login token expires", ("id", "account", "kind")),
+    "token_last_use_timestamp_seconds": Metric(
+        "When a token was last used at a coordinator", ("id", "account", "kind")
+    ),
     "store_size_bytes": Metric("The size of the keys and values in the store"),
     "store_members": Metric("The number of the store's members"),
     "store_revision": Metric("The store revision, which increases with every write"),

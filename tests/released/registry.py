@@ -49,6 +49,7 @@ from coordinator.mic.state import (
     rollout_store,
     rollout_summaries,
     secret_index,
+    token_table,
 )
 from coordinator.propagation import bundles, holdings, interim, needs, revision_package, stopwatch
 from coordinator.propagation.child import prepared_body
@@ -227,6 +228,7 @@ _MSGPACK: dict[str, Any] = {
     "value deferred mail": deferrals.DeferredMail,
     "value alert destination": alert_destinations.Destination,
     "value open problem": problem_register.Entry,
+    "value token use": token_table.TokenUse,
     "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,
     "value queued runs": job_table.QueuedRequest,

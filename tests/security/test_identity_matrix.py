@@ -127,6 +127,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.TOKENS: Who(A, False, False),
     Verb.TOKEN_CREATE: Who(A, False, True),
     Verb.TOKEN_RENEW: Who(V, False, None),
+    Verb.TOKEN_EXTEND: Who(A, False, True),
     Verb.TOKEN_REVOKE: Who(A, False, True),
     Verb.SSO_SHOW: Who(A, True, False),
     Verb.SSO_CONFIGURE: Who(A, True, True),

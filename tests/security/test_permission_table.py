@@ -125,6 +125,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/access/tokens"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/access/tokens"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/access/tokens/renew"): Permission.VIEWER,
+    ("POST", "/api/admin/v1/access/tokens/{token}/renew"): Permission.ADMINISTRATOR,
     ("DELETE", "/api/admin/v1/access/tokens/{token}"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/domains"): Permission.VIEWER,
     ("POST", "/api/admin/v1/domains/{domain}/entities"): Permission.ADMINISTRATOR,

@@ -105,6 +105,9 @@ GOOD: dict[str, Any] = {
     Verb.TOKENS: people.TokensView((TOKEN,)),
     Verb.TOKEN_CREATE: ISSUED,
     Verb.TOKEN_RENEW: people.Renewed("000000000002", MADE + 90 * 86400.0, "second\n", "ca\n"),
+    Verb.TOKEN_EXTEND: people.TokenView(
+        "000000000002", "ci", "branch", "viewer", "api", (), "", MADE, "ada", MADE + 90 * 86400.0, False
+    ),
     Verb.TOKEN_REVOKE: people.Done("token 000000000002 of ci of branch revoked"),
     Verb.DOMAINS: DOMAINS,
     Verb.ATTACH: people.Done("users of branch is attached to ldap1"),

@@ -8,6 +8,7 @@ METRICS = {
     "servers_by_health": "states.md#health-progress-and-presence",
     "group_state": "standbys.md#the-state-of-a-group",
     "job_last_success_timestamp_seconds": "../how-to/jobs.md",
+    "token_end_timestamp_seconds": "../how-to/run-a-cluster.md#renew-tokens",
     "low_disk_free_bytes": "#disk-warnings",
     "site_outbox_backlog_entries": "../how-to/outbox.md",
     "account_usage": "kv.md#limits",
@@ -55,5 +56,6 @@ PROBLEMS = {
     "urgent_fix": "[urgent changes](concurrent-changes.md#changes-that-pass-a-rollout)",
     "disk": "[disk warnings](metrics.md#disk-warnings)",
     "outbox": "[outboxes](../how-to/outbox.md)",
+    "token": "[renewal](../how-to/run-a-cluster.md#renew-tokens)",
     "store": "[limits](kv.md#limits)",
 }

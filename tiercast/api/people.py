@@ -199,6 +199,11 @@ class TokensView(msgspec.Struct, frozen=True):
     tokens: tuple[TokenView, ...]
 
 
+class ExtendToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    token: str
+    """The token's public id."""
+
+
 class RevokeToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     token: str
     """The token's public id."""

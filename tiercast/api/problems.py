@@ -46,6 +46,10 @@ CERTIFICATE = "certificate"
 Warning: The certificate of the CA or of a server expires within 60 days, or your own HTTPS certificate expires
 within 14 days.
 """
+TOKEN = "token"  # noqa: S105 the name of a kind
+"""Critical: A token that is in use expires within a day, or has expired.
+Warning: A token that is in use expires within 14 days.
+"""
 BACKUP = "backup"
 """Warning: The last backup is older than two days, or there is none."""
 REDUNDANCY = "redundancy"

@@ -118,6 +118,7 @@ class Verb(enum.StrEnum):
     TOKENS = "people.tokens"
     TOKEN_CREATE = "people.token-create"  # noqa: S105 the name of a verb
     TOKEN_RENEW = "people.token-renew"  # noqa: S105 the name of a verb
+    TOKEN_EXTEND = "people.token-extend"  # noqa: S105 the name of a verb
     TOKEN_REVOKE = "people.token-revoke"  # noqa: S105 the name of a verb
     DOMAINS = "domains.list"
     ATTACH = "domains.attach"

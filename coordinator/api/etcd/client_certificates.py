@@ -15,6 +15,7 @@ from cryptography import x509
 from coordinator import names
 from coordinator.domains import accounts
 from coordinator.mic.request import context as request_context
+from coordinator.mic.state import token_table
 from coordinator.propagation.protocol import objects
 from coordinator.trust import certificates, peers, tls, tokens
 from tiercast import errors
@@ -57,6 +58,7 @@ class ClientCertificateChecker:
         identity = self._read(pems[0] if pems else b"")
         if isinstance(identity, peers.TokenCertIdentity):
             self._check_issuer(identity.issuer, f"token {identity.token}")
+            self._at.component(token_table.TokenTable).seen_certificates.add(identity.token)
             return identity.token
         self._check_server(identity)
         return ""

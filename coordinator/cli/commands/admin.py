@@ -1,6 +1,7 @@
 """Defines `tiercast admin` (alias `user`), which manages user accounts, service accounts and their API tokens."""
 
 import pathlib
+import re
 import shlex
 import urllib.parse
 
@@ -14,6 +15,7 @@ from coordinator.host import command_group, yes_option
 from coordinator.trust import tokens
 from tiercast import errors
 from tiercast.api import base, people
+from tiercast.common import redaction
 from tiercast.connection import api_client
 
 PEOPLE = f"{api_client.ADMIN}/people"
@@ -335,17 +337,38 @@ def create(  # noqa: PLR0913 one parameter per option
 
 
 @token.command()
-@click.argument("folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True))
+@click.argument("target", metavar="ID|DIR", type=click.Path())
+@options.system
 @printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
-def renew(folder: pathlib.Path, form: str) -> int:
-    """Renew the API token and the client certificate that are stored in DIR.
+def renew(target: str, form: str) -> int:
+    """Make an API token valid for its original lifetime again.
 
-    DIR is a directory that `tiercast admin token create --certificate` has written. The token and the certificate
-    are extended by their original lifetime. You do not need to log in, because the token in DIR authorises the
-    request.
+    The token itself stays the same, so the programs that use it keep running. An administrator renews a token by its
+    ID.
+
+    If the token has a client certificate, give the directory DIR that `tiercast admin token create --certificate` has
+    written, so that the certificate is renewed too. You then do not need to log in, because the token in DIR authorises
+    the request.
     """
     console = session.current()
+    if pathlib.Path(target).is_dir():
+        return _renew_with_certificate(console, pathlib.Path(target), form)
+    identifier = tokens.public_id(target.strip()) or target  # if a whole token was given, only its id is sent
+    if not re.fullmatch("[0-9a-f]{12}", identifier):
+        raise errors.UsageError(
+            f"{redaction.redact_tokens(target)} is neither a directory nor the ID of a token",
+            hint="run `tiercast admin token list` to see the IDs",
+        )
+    answer = console.client().call(api_client.post(f"{TOKENS}/{identifier}/renew", b"", console.random.token(16)))
+    renewed = answer.as_(people.TokenView)
+    if (structured := printing.format_structured(form, answer.body)) is not None:
+        console.say(structured)
+    console.message(f"token {renewed.id} of {renewed.name} is valid until {printing.format_time(renewed.expires)}")
+    return exits.Exit.OK
+
+
+def _renew_with_certificate(console: session.Session, folder: pathlib.Path, form: str) -> int:
     client = console.client(program_files.load_context(folder))
     certificate_pem = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
     body = msgspec.json.encode(

@@ -85,6 +85,11 @@ class Grants:
         return list(listed.values())
 
 
+def listed_tokens(expanded: expansion.Expanded) -> frozenset[str]:
+    """Return the IDs of the tokens that the relays of a document accept."""
+    return frozenset().union(*_listed(expanded).values())
+
+
 async def _read(body: bytes | None) -> _Listed:
     if body is None or b'"etcd_tokens"' not in body:
         return {}

@@ -1,7 +1,7 @@
 """Builds the system's metrics from the state in memory, and fetches a single server's metrics from that server.
 
 No system metric has a label per server, so the number of series grows only with the sites, the role types,
-the standby groups, the scheduled jobs, the disks that are nearly full and the open problems.
+the standby groups, the scheduled jobs, the disks that are nearly full, the tokens and the open problems.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
 from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.outbox import backlogs, untaken
-from coordinator.mic.problems import tracking
+from coordinator.mic.problems import of_tokens, tracking
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, health, rollout_history, server_requests
 from coordinator.mic.restarts import restart_status
@@ -65,6 +65,7 @@ async def metrics(ctx: context.RequestContext, caller: context.Caller, request: 
             *of_applications,
             _of_roles(roles),
             *_of_programs(ctx),
+            *of_tokens.metrics(ctx),
             *_of_groups(ctx),
             *listing.metrics(ctx),
             _of_low_disks(ctx),

@@ -1,7 +1,7 @@
 """Issues and renews client certificates for programs. Each certificate represents one token and expires with it.
 
 Such a certificate is never accepted as a server's identity, and has only the rights of its token. Only a token
-that was created with a certificate can be renewed, and never for longer than its original lifetime.
+that was created with a certificate can renew itself, and never for longer than its original lifetime.
 """
 
 import hmac
@@ -50,7 +50,7 @@ async def renew(
         if item is None:
             raise errors.UnauthenticatedError("this token was revoked while the request was being processed")
         record, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
-        renewed = msgspec.structs.replace(record, made=wall, expires=wall + record.expires - record.made)
+        renewed = msgspec.structs.replace(record.renewed(wall), has_certificate=True)
         detail = f"renewed token {record.id} of {record.name}@{record.domain}"
         await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()

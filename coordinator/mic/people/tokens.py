@@ -1,4 +1,4 @@
-"""Creates, lists and revokes API tokens and login tokens.
+"""Creates, lists, renews and revokes API tokens and login tokens.
 
 A token is shown when it is created, and only its hash is stored. Every token expires and has at most the role of
 its account. A token's scopes cannot exceed those of the token that created it. Expired tokens are deleted when
@@ -8,10 +8,12 @@ space is needed.
 import msgspec
 
 from coordinator.domains import accounts, scopes, sso
+from coordinator.mic.kv import relay_grants
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.people import last_administrator, program_certificates
 from coordinator.mic.request import context, permissions
 from coordinator.mic.servers import enroll
+from coordinator.mic.state import token_table
 from coordinator.store import commands
 from coordinator.trust import tokens
 from tiercast import errors
@@ -35,6 +37,7 @@ class TokenOptions(msgspec.Struct, frozen=True):
     note: str = ""
     groups: tuple[str, ...] = ()
     """For a single sign-on session, the user's groups that determine the session's rights."""
+    has_certificate: bool = False
 
 
 def validate_ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
@@ -84,7 +87,7 @@ async def build_token(
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
-        wanted.groups,
+        wanted.groups, wanted.has_certificate,
     )  # fmt: skip
     return (
         record,
@@ -168,7 +171,7 @@ async def create(
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
-        wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
+        wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note, has_certificate=bool(public))
         record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         if added is not None:
@@ -269,20 +272,62 @@ async def list_tokens(
     domain = "" if everywhere else stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     wall = ctx.clock.wall()
     result = await accounts.tokens_of(ctx.store, domain, request.name)
-    return apitypes_people.TokensView(
-        tuple(
-            apitypes_people.TokenView(
-                token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)),
-                _note(token),
-                token.made, token.by, token.expires, token.is_expired(wall),
-            )
-            for token in sorted(result, key=lambda token: (token.domain, token.name, token.made))
-        )
+    ordered = sorted(result, key=lambda token: (token.domain, token.name, token.made))
+    return apitypes_people.TokensView(tuple(_view(token, wall) for token in ordered))
+
+
+def _view(token: accounts.TokenRecord, wall: float) -> apitypes_people.TokenView:
+    return apitypes_people.TokenView(
+        token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)),
+        _note(token), token.made, token.by, token.expires, token.is_expired(wall),
     )  # fmt: skip
 
 
 def _note(token: accounts.TokenRecord) -> str:
     return f"groups: {wording.listing(token.groups)}" if token.groups else token.note
+
+
+async def _find_managed(ctx: context.RequestContext, caller: context.Caller, identifier: str) -> accounts.TokenRecord:
+    """Return a token that the caller may manage. Raises `NotFoundError` or `NotAllowedError`."""
+    own_domain = caller.person.domain
+    every = await accounts.tokens_of(ctx.store, "" if own_domain == ctx.master_domain else own_domain)
+    record = next((token for token in every if token.id == identifier), None)
+    if record is None:
+        raise errors.NotFoundError(
+            f"token {identifier[:64]!r} does not exist",
+            hint="run `tiercast admin token list` to see the existing tokens",
+        )
+    if (record.domain, record.name) != (own_domain, caller.person.name):
+        stored_accounts.check_token_scopes(caller, record.rank)
+    return record
+
+
+async def extend(
+    ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ExtendToken
+) -> apitypes_people.TokenView:
+    """Make an API token valid for its original lifetime again. Raises `NotFoundError` if the token does not exist,
+    `NotAllowedError` unless the caller could create such a token, and `RefusedError` if it cannot be renewed this way.
+    """
+    async with ctx.write_lock:
+        ctx.require_writable()
+        record, wall = await _find_managed(ctx, caller, request.token), ctx.clock.wall()
+        if not scopes.is_subset(record.scopes, caller.person.scopes):
+            raise errors.NotAllowedError("a token cannot renew a token with wider scopes than its own")
+        if record.kind is not accounts.Kind.API:
+            raise errors.RefusedError(f"token {record.id} is not an API token", hint="run `tiercast login`")
+        if record.is_expired(wall):
+            raise errors.RefusedError(
+                f"token {record.id} has expired", hint="create a new token with `tiercast admin token create`"
+            )
+        listed = relay_grants.listed_tokens(ctx.state.expanded)
+        if ctx.component(token_table.TokenTable).has_certificate(record, listed):
+            raise errors.RefusedError(
+                f"token {record.id} must be renewed together with its client certificate",
+                hint="run `tiercast admin token renew DIR` with the directory of the certificate",
+            )
+        record, text = record.renewed(wall), f"renewed token {record.id} of {record.name}@{record.domain}"
+        await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(record), text)
+    return _view(record, wall)
 
 
 async def revoke(
@@ -293,16 +338,7 @@ async def revoke(
     """
     async with ctx.write_lock:
         ctx.require_writable()
-        own_domain = caller.person.domain
-        every = await accounts.tokens_of(ctx.store, "" if own_domain == ctx.master_domain else own_domain)
-        record = next((token for token in every if token.id == request.token), None)
-        if record is None:
-            raise errors.NotFoundError(
-                f"token {request.token[:64]!r} does not exist",
-                hint="run `tiercast admin token list` to see the existing tokens",
-            )
-        if (record.domain, record.name) != (own_domain, caller.person.name):
-            stored_accounts.check_token_scopes(caller, record.rank)
+        record = await _find_managed(ctx, caller, request.token)
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.check_login_possible(ctx)
         text = f"revoked token {record.id} of {record.name}@{record.domain}"

@@ -10,7 +10,7 @@ import anyio
 import msgspec
 
 from coordinator.mic.config import reverts
-from coordinator.mic.problems import of_sites, of_system, register, saving
+from coordinator.mic.problems import of_sites, of_system, of_tokens, register, saving
 from coordinator.mic.request import context
 from coordinator.store import port
 from tiercast import errors
@@ -56,7 +56,7 @@ def current(
     is_new = is_warming_up(ctx)
     found = [  # until the servers have had time to connect to a new leader, none of them becomes a problem
         one
-        for one in (*survey.found, *of_system.find_problems(ctx, tracker.store))
+        for one in (*survey.found, *of_system.find_problems(ctx, tracker.store), *of_tokens.find_problems(ctx))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
     found += (one.problem for one in known.values() if one.is_listed and survey.should_stay_listed(one.problem))
@@ -100,4 +100,5 @@ async def reconcile(ctx: context.RequestContext) -> float:
             if entry.problem.severity != problems.INFO
         },
     )
+    await of_tokens.save_uses(ctx)
     return max(TICK_S, len(ctx.convergence.targets) / SERVERS_PER_SECOND)

@@ -16,6 +16,7 @@ import msgspec
 from coordinator.domains import accounts
 from coordinator.host import logs
 from coordinator.mic.request import context
+from coordinator.mic.state import token_table
 from tiercast import errors
 from tiercast.api import base
 
@@ -103,8 +104,9 @@ class Authenticator:
 
 
 def check_account(ctx: context.RequestContext, person: accounts.Person) -> str:
-    """Check an account whose token has just been read against the active document, and return the master domain.
-    Raises `DeposedError` if that document may be outdated, and `UnauthenticatedError` if it lacks the account's domain.
+    """Check an account whose token has just been read against the active document, record the token's use, and
+    return the master domain. Raises `DeposedError` if that document may be outdated, and `UnauthenticatedError` if it
+    lacks the account's domain.
     """
     if ctx.leadership is not None:
         ctx.leadership.check_term()
@@ -114,6 +116,7 @@ def check_account(ctx: context.RequestContext, person: accounts.Person) -> str:
             f"your account's domain {person.domain} is no longer in the document",
             hint=f"ask an administrator of {master}",
         )
+    ctx.component(token_table.TokenTable).seen.add(person.token)
     return master
 
 

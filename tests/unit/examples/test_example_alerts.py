@@ -14,6 +14,7 @@ from tests.tidy import test_commands_are_written as commands
 from tests.tidy import tree
 
 RULES = tree.ROOT / "examples" / "prometheus_alerts.yaml"
+TOKEN = '_timestamp_seconds{id="0123456789ab",account="shop",kind="api"}'
 
 
 class Case(NamedTuple):
@@ -48,6 +49,13 @@ CASES: dict[str, Case] = {
         *of('tiercast_job_last_success_timestamp_seconds{site="north",role="backup"}', "1x2900", "9000x2900"), 2882,
         {"severity": "warning", "site": "north", "role": "backup"},
         "The job backup has had no known success for two days", "tiercast jobs backup",
+    ),
+    "TiercastTokenExpires": Case(
+        {f"tiercast_token_end{TOKEN}": "4500x60", f"tiercast_token_last_use{TOKEN}": "0+60x60"},
+        {f"tiercast_token_end{TOKEN}": "4500x60", f"tiercast_token_last_use{TOKEN}": "0x60"}, 20,
+        {"severity": "warning", "id": "0123456789ab", "account": "shop"},
+        "The token 0123456789ab of shop is in use and expires within an hour",
+        "tiercast admin token renew 0123456789ab",
     ),
     "TiercastRoleRestarts": Case(
         *of('tiercast_role_restarts_total{instance="n1",role="web1",reason="probe"}', "0+1x60", "0 1x60"), 20,

@@ -63,3 +63,10 @@ def test_a_directory_without_a_certificate_gets_a_hint_on_creating_one(
     done = cli.run("admin", "token", "renew", str(tmp_path))
     assert done.exit != 0
     assert "tiercast admin token create NAME --certificate DIR" in done.stderr
+
+
+def test_a_token_without_a_certificate_is_renewed_by_its_id(cli):
+    done = cli.run("admin", "token", "renew", "000000000002")
+    assert done.exit == 0, done.stderr
+    assert cli.system.request(base.Verb.TOKEN_EXTEND) == people.ExtendToken("000000000002")
+    assert cli.run("admin", "token", "renew", "no-such-directory").exit == 2
