@@ -96,7 +96,7 @@ class Channel:
         """The connections to a standby, if the active coordinator has named any that serve reads."""
         self._offered: tuple[kv.Endpoint, ...] = ()
         """The addresses from the latest discovery of the active coordinator, which spare the standbys their own."""
-        self._client, self._token = client, system.token.strip()
+        self._client = client
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()
         self._refresh_at, self._refreshes = math.inf, 0
@@ -249,7 +249,7 @@ class Channel:
         with contextlib.suppress(OSError, errors.ProtocolError), contextlib.ExitStack() as on_failure:
             runtimes.run(link.open(runtimes.BLOCKING, CONNECT_S))
             on_failure.callback(link.close)
-            runtimes.run(link.send(runtimes.BLOCKING, frames.encode(frames.Hello(self._token)), CONNECT_S))
+            runtimes.run(link.send(runtimes.BLOCKING, frames.encode(frames.Hello(self._client.token.text)), CONNECT_S))
             parser = frames.Parser(frames.SERVER_FRAMES, frames.HELLO_BYTES)
             while (response := parser.take()) is None:
                 if not (data := runtimes.run(link.receive(runtimes.BLOCKING, CONNECT_S))):

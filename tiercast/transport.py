@@ -22,6 +22,8 @@ IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
+ENDS_CONNECTION = frozenset({errors.NoCoordinatorError.code, errors.UnauthenticatedError.code})
+"""The errors after which a direct connection is useless. HTTPS then finds the new leader or the new token, if any."""
 _ToAsk = Callable[[], api_client.Ask]
 _CLASSES = {kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__}
 
@@ -133,8 +135,8 @@ class Transport:
         return self._client.call(ask)
 
     async def call_directly(self, request: direct_requests.Request, timeout_s: float) -> api_client.Answer | None:
-        """Send a request over the direct connection. Return None if there is no such connection or the coordinator is
-        no longer active, so that the request has had no effect.
+        """Send a request over the direct connection. Return None if there is no such connection, the coordinator is
+        no longer active or the connection's token has ended, so that the request has had no effect.
 
         Raises `ProblemError` if the request is rejected, and `UnknownOutcomeError` if its response is lost.
         """
@@ -155,7 +157,7 @@ class Transport:
                 ) from error
             finally:
                 connection.finish(exchange)
-        if response.code == errors.NoCoordinatorError.code:
+        if response.code in ENDS_CONNECTION:
             connection.retire()
             return None
         return to_answer(response)

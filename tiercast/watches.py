@@ -122,13 +122,13 @@ class Watch:
             return None
         except errors.TiercastError as error:
             self.close()
-            if self._is_on_standby and not transport.is_temporary(error):
+            if api_client.code_of(error) in transport.ENDS_CONNECTION:
+                connection.retire()
+            elif self._is_on_standby and not transport.is_temporary(error):
                 self._needs_active = True
                 return None
-            if not transport.is_temporary(error):
+            elif not transport.is_temporary(error):
                 raise key_requests.explain_watch_error(transport.to_typed_error(error)) from None
-            if api_client.code_of(error) == errors.NoCoordinatorError.code:
-                connection.retire()
             await api.pause()
             return None
         if not response.more:

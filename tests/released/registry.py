@@ -435,7 +435,7 @@ EXAMPLES: dict[str, Any] = {
 """Values of types that accept only some strings and numbers."""
 
 NOT_STORED = {
-    "in memory only": (login_limits.SavedLimits, port.CommitPoint, contexts.StoredContext),
+    "in memory only": (login_limits.SavedLimits, port.CommitPoint, contexts.SelectedContext, contexts.StoredContext),
     "a cache that counts as empty if it cannot be read": (address_cache._Entry,),
     "part of a request": (stages.Options,),
     "part of a document": (job_role._Sites,),

@@ -68,11 +68,11 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
         return self if entries == self.entries else msgspec.structs.replace(self, server=entries)
 
 
-class StoredContext(Context, frozen=True, kw_only=True):
-    """A context whose addresses come from a file, beside which a client caches the addresses that it learns."""
+class SelectedContext(Context, frozen=True, kw_only=True):
+    """A context that a client has put together from its arguments, its environment and the contexts file."""
 
-    place: pathlib.Path
-    name: str
+    token_source: "StoredContext | None" = None
+    """The context of the file from which the token comes, or None if the token was given in another way."""
 
     def __eq__(self, other: object) -> bool:
         """Compare only the settings, wherever they are stored."""
@@ -84,6 +84,13 @@ class StoredContext(Context, frozen=True, kw_only=True):
 
     def __hash__(self) -> int:
         return hash(Context(self.server, self.ca, self.token))
+
+
+class StoredContext(SelectedContext, frozen=True, kw_only=True):
+    """A context whose addresses come from a file, beside which a client caches the addresses that it learns."""
+
+    place: pathlib.Path
+    name: str
 
 
 class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -23,7 +23,7 @@ import msgspec
 from tiercast import errors
 from tiercast.common import clock as clocks
 from tiercast.common import compatibility_modes, limits
-from tiercast.connection import api_client, connections, contexts, http_messages, known_addresses, retry
+from tiercast.connection import api_client, client_token, connections, contexts, http_messages, known_addresses, retry
 from tiercast.connection.portable import ownership, runtimes
 
 CONNECT_S = 5.0
@@ -57,7 +57,7 @@ class HttpsClient:
         self._clock, self._sleep = clock, sleep
         self._environment = environment
         self.addresses = known_addresses.KnownAddresses(context, clock)
-        self._token = _validate_token(context.token)
+        self.token = client_token.ClientToken(context)
         self._ca, self._tls = context.ca, ownership.PerProcess[dict[type, ssl.SSLContext]](dict)
         self._tls.get()[ssl.SSLContext] = _pinned_context(context.ca)
         self.place = context.servers[0]
@@ -79,6 +79,15 @@ class HttpsClient:
         If no server can reach a coordinator, return a server's cached response. If there is no cached response
         either, raise the first error.
         """
+        sent = self.token.text
+        try:
+            return await self._send_within_limit(runtime, ask)
+        except api_client.ProblemError as problem:
+            if not self.token.replace_if_rejected(sent, problem):
+                raise
+        return await self._send_within_limit(runtime, ask)
+
+    async def _send_within_limit(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
         if ask.limit_s == math.inf:
             return await self._send_to_any(runtime, ask)
         try:
@@ -119,6 +128,15 @@ class HttpsClient:
         """Yield the lines of a streaming response from the first server that can reach a coordinator. If no data
         arrives for `ask.timeout_s` seconds, raises `UnreachableError`.
         """
+        sent = self.token.text
+        try:
+            yield from self._follow_any(ask)
+        except api_client.ProblemError as problem:
+            if not self.token.replace_if_rejected(sent, problem):
+                raise
+            yield from self._follow_any(ask)
+
+    def _follow_any(self, ask: api_client.Ask) -> Iterator[bytes]:
         self._pool.close()  # a stream is not repeated, so it gets a new connection
         attempts, rejection = self._new_attempts(ask), None
         while connection := runtimes.run(self._next_connection(runtimes.BLOCKING, ask, attempts)):
@@ -197,8 +215,8 @@ class HttpsClient:
     def _request(self, connection: connections.Connection, ask: api_client.Ask) -> bytes:
         host = connection.target if connection.target.isascii() else connection.target.encode("idna").decode()
         headers = {"Host": host, "Accept": api_client.JSON, "User-Agent": "tiercast", **ask.headers}
-        if self._token:
-            headers["Authorization"] = f"Bearer {self._token}"
+        if self.token.text:
+            headers["Authorization"] = f"Bearer {self.token.text}"
         return http_messages.request(ask.method, ask.path, headers, ask.body)
 
     async def _read_response(
@@ -280,18 +298,6 @@ def _lines(connection: connections.Connection, timeout_s: float) -> Iterator[byt
     api_client.answered(response.status, bytes(response.body))
     if response.body:
         yield bytes(response.body)
-
-
-def _validate_token(token: str) -> str:
-    """Return the token as a header value. Raises `UsageError`, without revealing the token, if it is malformed."""
-    token = token.strip()
-    invalid = next((place for place, item in enumerate(token, 1) if not "!" <= item <= "~"), 0)
-    if invalid:
-        raise errors.UsageError(
-            f"the token cannot be used: it has an invalid character at position {invalid} of {len(token)}",
-            hint="copy the token again without spaces or line breaks, or run `tiercast login`",
-        )
-    return token
 
 
 _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})

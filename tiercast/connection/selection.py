@@ -24,11 +24,14 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     context = contexts.Context("") if is_complete else _stored_context(environment, name, server)
     ca = settings.variable(environment, CA)
     ca = _read_ca_file(ca) if ca else context.ca
-    token = settings.variable(environment, TOKEN).strip() or context.token
+    given = settings.variable(environment, TOKEN).strip()
+    token = given or context.token
+    source = context if isinstance(context, contexts.StoredContext) and not given else None
     if not server:
+        context = context if source is None else msgspec.structs.replace(source, token_source=source)
         return msgspec.structs.replace(context, ca=ca, token=token)
     several = tuple(filter(None, map(str.strip, server.split(",")))) if "," in server else ()
-    return contexts.Context(several or server, ca, token)
+    return contexts.SelectedContext(several or server, ca, token, token_source=source)
 
 
 def _stored_context(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:

@@ -69,4 +69,4 @@ def test_a_token_without_a_certificate_is_renewed_by_its_id(cli):
     done = cli.run("admin", "token", "renew", "000000000002")
     assert done.exit == 0, done.stderr
     assert cli.system.request(base.Verb.TOKEN_EXTEND) == people.ExtendToken("000000000002")
-    assert cli.run("admin", "token", "renew", "no-such-directory").exit == 2
+    assert cli.run("admin", "token", "renew", "no-such-directory").exit == 64
