@@ -80,13 +80,13 @@ def find_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]
         is_expired, use = record.is_expired(wall), table.uses.get(record.id)
         usage = "a site relay lists it in `etcd_tokens`" if record.id in listed else ""
         usage = usage or f"it was last used on {_format_time(use.last if use else wall)[:10]}"
-        remark, command = _remedy(ctx, record, has_certificate=table.has_certificate(record, listed))
+        advice, command = _remedy(ctx, record, has_certificate=table.has_certificate(record, listed))
         yield problems.OpenProblem(
             f"{problems.TOKEN}/{record.id}",
             problems.TOKEN,
             problems.CRITICAL if record.expires - wall < URGENT_S else problems.WARNING,
             f"the token {record.id} of {_account(ctx, record)} {'has expired' if is_expired else 'expires soon'}",
-            f"it {'was' if is_expired else 'is'} valid until {_format_time(record.expires)}, and {usage}{remark}",
+            f"it {'was' if is_expired else 'is'} valid until {_format_time(record.expires)}, and {usage}{advice}",
             command,
         )
 
