@@ -1,5 +1,6 @@
 """Builds the manual as a site with MkDocs: `python -m distribution.manual FOLDER`. A broken link fails the build."""
 
+import logging
 import pathlib
 import posixpath
 import re
@@ -56,6 +57,7 @@ def on_page_markdown(markdown: str, page: pages.Page, **_others: object) -> str:
 
 def build(folder: pathlib.Path) -> None:
     """Write the site into `folder`. Raises `SystemExit` after a warning, such as one about a broken link."""
+    logging.basicConfig(format="%(message)s")  # MkDocs logs each broken link
     settings = pathlib.Path(__file__).with_name("mkdocs.yml")
     loaded = mkdocs.config.load_config(str(settings), site_dir=str(folder.absolute()))
     loaded.plugins.on_startup(command="build", dirty=False)
