@@ -322,7 +322,7 @@ def test_a_malformed_split_ack_ends_its_link_and_no_other(fields):
 def flat(received: list[object]) -> list[tuple[names.LinkId, int]]:
     """Return the inputs by connection and number, in the order in which the state machine received them."""
     entries = [one for some in received for one in (some if isinstance(some, list) else [some])]
-    return [(link, getattr(what, "told", what)) for link, what in entries]
+    return [(link, getattr(what, "seq_or_interval", what)) for link, what in entries]
 
 
 @given(

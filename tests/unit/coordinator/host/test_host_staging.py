@@ -19,6 +19,7 @@ WRITTEN = {
     "identity/server.pem": b"a",
     "ledger/head": b"b",
     "store.json": b"c",
+    "contexts.yaml": b"d",
 }
 
 
