@@ -20,7 +20,7 @@ NOT_FOR_TEAMS = {
     "exec": "targets start open read input put connect send",
     "artifacts": "remove",
     "people": "claim sso-show sso-configure sso-disable sso-map sso-unmap sso-revoke list add remove role password "
-    "tokens token-create token-revoke",
+    "tokens token-create token-extend token-revoke",
     "domains": "list attach detach export import",
     "secrets": "remove reveal",
     "backup": "begin read finish",

@@ -54,7 +54,7 @@ class Client(http2_client.Client):
         return number
 
     async def result(self, number):
-        await self.until(lambda: self.status(number))
+        await conditions.eventually(lambda: self.status(number), pause_s=0.001)
         return self.status(number), self.headers[number].get("grpc-message"), bytes(self.data.get(number, b"")[5:])
 
     async def call(self, request, **more):
