@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from tests.released import check, documents, etcd, full_system, make_0_5, make_0_6, make_0_7, maker, system
+from tests.released import check_0_1, documents, etcd, full_system, make_0_5, make_0_6, make_0_7, maker, system
 
 ADA = {"ada": ["ada", "acme", "administrator", maker.PASSWORD]}
 TRIO = {"c1": "127.0.53.1", "c2": "127.0.53.2", "c3": "127.0.53.3"}
@@ -88,7 +88,7 @@ def _set_members(made: maker.Maker, places: dict[str, str]) -> None:
 
 
 def _hand_over(made: maker.Maker, manifest: dict[str, Any], document: str) -> None:
-    joining = check.hand_over(made, manifest)
+    joining = check_0_1.hand_over(made, manifest)
     system.until(lambda: made.run("status").code != 8, "the API answers")
     words = ("apply", document, "-y", "-m", "three MICs", "--wait", "none")
     system.until(lambda: made.do(*words), "three MICs are applied")
