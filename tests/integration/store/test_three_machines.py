@@ -102,8 +102,8 @@ def machines():
                 world.cut_power(list(world.shells))
 
 
-def test_the_commands_of_the_guide_form_a_cluster(machines):
-    """The machines have no systemd, so `server run` replaces `--now`, as the guide says."""
+def form_cluster(machines):
+    """Run the guide's commands. The machines have no systemd, so `server run` replaces `--now`, as the guide says."""
     block = GUIDE.read_text().split("```")[1]
     block = re.sub(r"10\.1\.0\.1(\d)", lambda match: machines.network.hosts[f"c{match[1]}"], block)
     commands = re.findall(r"^(c\d)\$ tiercast (.*)$", block, re.MULTILINE)
@@ -122,6 +122,9 @@ def test_the_commands_of_the_guide_form_a_cluster(machines):
         machines.world.start(machine)
         conditions.until(machines.status, "the API responds", WITHIN_S)
 
+
+def test_the_commands_of_the_guide_form_a_cluster(machines):
+    form_cluster(machines)
     known = contexts.read(machines.world.context_file).contexts["c1"]
     assert known.servers == tuple(f"https://{machines.network.hosts[name]}:8443" for name in MACHINES)
     assert known.own_servers == known.servers[:1]
@@ -196,6 +199,8 @@ def test_two_commands_replace_a_member_and_the_old_disk_is_refused(machines):
 
 @pytest.mark.extended
 def test_the_replacement_can_have_another_address(machines):
+    if not machines.world.shells:  # the second tier runs without the earlier tests of this file
+        form_cluster(machines)
     machines.wait_until_whole()
     machines.world.cut_power(["c3"])
     shutil.rmtree(machines.world.directory("c3"))
