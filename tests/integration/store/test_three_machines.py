@@ -87,6 +87,10 @@ class Machines:
             count, version = client.communicate("\n", WITHIN_S)[0].split()
         assert int(count) == int(version) > 0
 
+    def is_connected(self, server):
+        ran = self.run(LAPTOP, "servers", "-o", "json")
+        return ran.code == 0 and any(row["server"] == server and row["linked"] for row in json.loads(ran.out))
+
     def wait_until_whole(self):
         conditions.until(lambda: "converged: 3/3" in self.run(LAPTOP, "status").out, "all servers run", WITHIN_S)
 
@@ -209,6 +213,7 @@ def test_the_replacement_can_have_another_address(machines):
         subprocess.run([*machines.world.inside["c3"], "ip", "addr", action, f"{address}/24", "dev", "wire"], check=True)
     machines.world._addresses["c3"] = addresses.ServerAddress("c3", "central", new)
     machines.replace_c3()
+    conditions.until(lambda: machines.is_connected("c3"), "the new machine connects", WITHIN_S)
     with machines.client_with_lock():
         machines.edit(rf"s/{old}\b/{new}/")
         machines.wait_until_whole()
