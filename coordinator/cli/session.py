@@ -84,7 +84,7 @@ class Session:
         """The addresses of the web roles, as the last response has announced them."""
         self._out = out
         self._stderr = talk
-        self._connect = connect
+        self._connect = functools.cache(connect)
         self._catalogue = catalogue
         self._line = 0
         self._connected: contexts.Context | None = None
@@ -247,6 +247,8 @@ class Session:
     def client(self, system: contexts.Context | None = None) -> api_client.Client:
         """Return an API client for `system`. By default, use the system that the options, the environment variables
         or the current context select. Raises `UsageError` if no system is configured.
+
+        All clients of one command with the same addresses, CA and token share their connections.
         """
         system = system or self.system()
         self._connected = self._connected or system

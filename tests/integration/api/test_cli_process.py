@@ -180,6 +180,33 @@ async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> No
     assert running.mic.calls[0][1].token == "token"
 
 
+REQUESTS_AROUND_A_FORK = """
+import os
+from coordinator.cli import session
+from coordinator.cli.commands.keys import kv_requests
+from tiercast.connection import https
+https.HttpsClient.__init__.__kwdefaults__["idle_s"] = 600
+console = session.here()
+def put():
+    for _ in range(5):
+        kv_requests.post(console, "put", {"key": "a", "value": "b"})
+put()
+if not os.fork():
+    put()
+    os._exit(0)
+assert os.wait()[1] == 0
+put()
+"""
+
+
+async def test_a_command_opens_one_connection_for_all_requests_and_its_child_another(tmp_path):
+    handshakes = []
+    async with system(tmp_path) as made:
+        made.tls.sni_callback = lambda *_: handshakes.append(None)
+        await anyio.run_process([sys.executable, "-c", REQUESTS_AROUND_A_FORK], env=made.environment)
+    assert len(handshakes) == 2
+
+
 async def test_the_token_is_not_sent_to_an_unverified_system(tmp_path: pathlib.Path) -> None:
     outsider = authority.create_authority(names.ClusterId("other"), clock.SystemClock().wall())
     async with system(tmp_path) as running:
