@@ -22,6 +22,8 @@ from coordinator.api.etcd import (
     json_gateway,
     kv,
     leases,
+    lock_messages,
+    locks,
     service,
     shortcut,
     transactions,
@@ -41,6 +43,7 @@ from tiercast.common import limits, redaction
 _V = base.Verb
 _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Watch"
 _CLUSTER, _MAINTENANCE, _AUTH = "etcdserverpb.Cluster", "etcdserverpb.Maintenance", "etcdserverpb.Auth"
+_LOCK, _ELECTION = "v3lockpb.Lock", "v3electionpb.Election"
 _Row = service.MethodSpec
 
 ROWS: Final[tuple[service.MethodSpec, ...]] = (
@@ -68,6 +71,16 @@ ROWS: Final[tuple[service.MethodSpec, ...]] = (
     about.defragment),
     _Row(_CLUSTER, "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, None, about.member_list),
     _Row(_AUTH, "Authenticate", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse, None, about.authenticate),
+    _Row(_LOCK, "Lock", lock_messages.LockRequest, lock_messages.LockResponse, _V.KV_TXN, locks.lock, waits=True),
+    _Row(_LOCK, "Unlock", lock_messages.UnlockRequest, lock_messages.UnlockResponse, _V.KV_DELETE, locks.unlock),
+    _Row(_ELECTION, "Campaign", lock_messages.CampaignRequest, lock_messages.CampaignResponse, _V.KV_TXN,
+    locks.campaign, waits=True),
+    _Row(_ELECTION, "Proclaim", lock_messages.ProclaimRequest, lock_messages.ProclaimResponse, _V.KV_TXN,
+    locks.proclaim),
+    _Row(_ELECTION, "Leader", lock_messages.LeaderRequest, lock_messages.LeaderResponse, _V.KV_GET, locks.leader),
+    _Row(_ELECTION, "Observe", lock_messages.LeaderRequest, lock_messages.LeaderResponse, _V.KV_WATCH,
+    stream=locks.observe),
+    _Row(_ELECTION, "Resign", lock_messages.ResignRequest, lock_messages.ResignResponse, _V.KV_TXN, locks.resign),
 )  # fmt: skip
 
 
@@ -166,8 +179,12 @@ class Listener(Port):
     """The etcd port of the active coordinator. If `certificates` is false, a client needs only a token."""
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
-        methods = service.Service(served, certificates=certificates)
+        methods = self._service = service.Service(served, certificates=certificates)
         gateway = json_gateway.Gateway(methods, ROWS)
         grpc_methods = shortcut.add_shortcuts(methods, methods.grpc_methods(ROWS))
         super().__init__(grpc_methods, gateway.serve, certificates=certificates)
         served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self.measure
+
+    async def close(self) -> None:
+        self._service.close()
+        await super().close()

@@ -32,6 +32,7 @@ from tiercast.common import endpoints
 
 _NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")
+_LOCKS = ("Lock", "Unlock", "Campaign", "Proclaim", "Leader", "Observe", "Resign")
 _NO_LEASES = "tiercast: a site relay does not support leases, locks or elections; use the coordinator's etcd port"
 
 
@@ -62,7 +63,7 @@ class Port:
             "Alarm": self._alarm,
             "MemberList": self._member_list,
             "Authenticate": self._authenticate,
-            **dict.fromkeys(_LEASES, _reject_lease_request),
+            **dict.fromkeys(_LEASES + _LOCKS, _reject_lease_request),
         }
         methods = health.health_service_methods(self._is_serving)
         for row in listener.ROWS:

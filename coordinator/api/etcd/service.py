@@ -49,6 +49,8 @@ class Call(msgspec.Struct, frozen=True):
     caller: request_context.Caller
     request: Any
     """The protobuf message that the client sent."""
+    is_closing: Callable[[], bool] = lambda: False
+    """Returns whether the service is closing. If it is not, a cancellation of the handler comes from the client."""
 
 
 _Answer = TypeVar("_Answer")
@@ -77,6 +79,8 @@ class MethodSpec(msgspec.Struct, frozen=True):
     verb: base.Verb | None
     unary: Unary | None = None
     stream: Stream | None = None
+    waits: bool = False
+    """Whether `unary` can wait for any length of time. Such a call is counted and rechecked like a stream."""
 
     def only_reads(self, request: Any) -> bool:
         """Return whether the request reads keys or leases and changes nothing."""
@@ -96,6 +100,11 @@ class Service:
         check.
         """
         self.certificates = client_certificates.ClientCertificateChecker(served.ctx, required=certificates)
+        self._closing = anyio.Event()
+
+    def close(self) -> None:
+        """End the calls that are waiting, with an error that tells their clients to try again."""
+        self._closing.set()
 
     def grpc_methods(self, rows: tuple[MethodSpec, ...]) -> dict[str, grpc_server.Method]:
         """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
@@ -140,7 +149,7 @@ class Service:
         if row.stream is not None:
             return self._streaming_handler(row, row.stream)
         assert row.unary is not None, "a row is one or the other"
-        return self._unary_handler(row, row.unary)
+        return (self._waiting_handler if row.waits else self._unary_handler)(row, row.unary)
 
     async def check(self, row: MethodSpec, context: Any) -> None:
         """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
@@ -171,28 +180,49 @@ class Service:
 
         return answer
 
-    def _streaming_handler(self, row: MethodSpec, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
-        async def answer(requests_of: Any, context: Any) -> None:
-            try:
-                ctx, caller = await self._run_authorized(row, context, _return_context_and_caller)
-                with contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name):
-                    async with anyio.create_task_group() as tasks:
-                        tasks.start_soon(self._keep_authorizing, row, context)
-                        await act(ctx, caller, aiter(requests_of), context.write, context.reserve_response)
-                        tasks.cancel_scope.cancel()
-            except errors.TiercastError as error:
-                await context.abort(*refusals.status_and_message(error))
-            except BaseExceptionGroup as several:
-                problem = first_error(several)
-                if isinstance(problem, ConnectionError):
-                    return  # the client is gone, so the last message could not be sent
-                if not isinstance(problem, errors.TiercastError):
-                    connection_errors.count(connection_errors.Listener.ETCD, problem)
-                    _LOG.crashed("stream failed", method=row.method)
-                    raise problem from several
-                await context.abort(*refusals.status_and_message(problem))
+    def _waiting_handler(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
+        return lambda request, context: self._run_long_lived(
+            row, context, lambda ctx, caller: act(Call(ctx, caller, request, self._closing.is_set))
+        )
 
-        return answer
+    def _streaming_handler(self, row: MethodSpec, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
+        return lambda requests, context: self._run_long_lived(
+            row, context, lambda ctx, caller: act(ctx, caller, aiter(requests), context.write, context.reserve_response)
+        )
+
+    async def _run_long_lived(
+        self,
+        row: MethodSpec,
+        context: Any,
+        act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[Any]],
+    ) -> Any:
+        """Authorize the caller, and return the result of `act`, which is cancelled if the permission ends."""
+        result = None
+        try:
+            ctx, caller = await self._run_authorized(row, context, _return_context_and_caller)
+            with contextlib.nullcontext() if ctx.kv is None else ctx.kv.ceilings.streams.hold(caller.name):
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._keep_authorizing, row, context)
+                    if row.waits:
+                        tasks.start_soon(self._fail_when_closing)
+                    result = await act(ctx, caller)
+                    tasks.cancel_scope.cancel()
+        except errors.TiercastError as error:
+            await context.abort(*refusals.status_and_message(error))
+        except BaseExceptionGroup as several:
+            problem = first_error(several)
+            if isinstance(problem, ConnectionError) and not row.waits:
+                return None  # the client is gone, so the last message could not be sent
+            if not isinstance(problem, errors.TiercastError):
+                connection_errors.count(connection_errors.Listener.ETCD, problem)
+                _LOG.crashed("stream failed", method=row.method)
+                raise problem from several
+            await context.abort(*refusals.status_and_message(problem))
+        return result
+
+    async def _fail_when_closing(self) -> None:
+        await self._closing.wait()
+        raise errors.NoCoordinatorError("the etcd port is closing")
 
     async def _keep_authorizing(self, row: MethodSpec, context: Any) -> None:
         """Recheck the permission of a long-lived stream periodically, and raise an error when the permission is

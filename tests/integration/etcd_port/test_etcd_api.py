@@ -48,6 +48,7 @@ class Shop:
         self.directory = directory
         self.port = port
         self.server = ""
+        self.listener: listener.Listener | None = None
         self.user = f"admin:{world.token.text}"
 
     def command(self, *words: str, user: str | None = None) -> tuple[list[str], dict[str, str]]:
@@ -130,7 +131,7 @@ async def opened(directory: pathlib.Path) -> AsyncIterator[Shop]:
         port = await made.listen("127.0.0.1", port, lambda: listener.Tls(cert, key, roots))
         try:
             shop = Shop(world, served, directory, port)
-            shop.server = server
+            shop.server, shop.listener = server, made
             yield shop
         finally:
             await made.close()

@@ -177,6 +177,5 @@ async def test_a_client_without_a_certificate_fails_the_handshake(tmp_path: path
 def test_every_method_has_a_path_and_every_path_a_method() -> None:
     served = {f"{row.service}/{row.method}" for row in listener.ROWS}
     refused = {f"{name}/{method}" for name, methods in not_served.COMMANDS.items() for method in methods}
-    assert {f"etcdserverpb.{method}" for method in json_gateway.PATHS.values()} == served | refused - {
-        "etcdserverpb.Maintenance/HashKV"  # both have one path
-    }
+    methods = {name.partition(".")[2] for name in served | refused}
+    assert set(json_gateway.PATHS.values()) == methods - {"Maintenance/HashKV"}  # both have one path
