@@ -4,8 +4,10 @@ Building an event for each of many thousand keys would block the store. Each rea
 reads, and can pause in between.
 """
 
+import itertools
+import operator
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, overload
 
 from coordinator.store import commands, port
@@ -45,6 +47,67 @@ class Deletions(Sequence[port.Event]):
         return self if end - start == len(self) else self[start:end]
 
 
+class Joined(Sequence[port.Event]):
+    """The events of several `parts` in a row, of which at least one is a `Deletions`."""
+
+    __slots__ = ("_starts", "parts")
+
+    def __init__(self, parts: Sequence[Sequence[port.Event]]) -> None:
+        self.parts = parts
+        self._starts = [0, *itertools.accumulate(map(len, parts))]
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    @overload
+    def __getitem__(self, index: int) -> port.Event: ...
+    @overload
+    def __getitem__(self, index: slice) -> Sequence[port.Event]: ...
+    def __getitem__(self, index: int | slice) -> port.Event | Sequence[port.Event]:
+        wanted = range(len(self))[index]
+        if isinstance(wanted, int):
+            return self[wanted : wanted + 1][0]
+        assert wanted.step == 1, "events are read in order"
+        return join(
+            [
+                part[max(wanted.start - start, 0) : max(wanted.stop - start, 0)]
+                for start, part in zip(self._starts, self.parts, strict=False)
+            ]
+        )
+
+    def __iter__(self) -> Iterator[port.Event]:
+        return itertools.chain.from_iterable(self.parts)
+
+
+_DEFERRED: Final = frozenset({Deletions, Joined})
+
+
+def parts_of(changes: Sequence[port.Event]) -> Sequence[Sequence[port.Event]]:
+    """Return consecutive parts of the events, none of which is a `Joined`."""
+    return changes.parts if type(changes) is Joined else (changes,)
+
+
+def join(sequences: Sequence[Sequence[port.Event]]) -> Sequence[port.Event]:
+    """Concatenate sequences of events without building the events of a large deletion."""
+    if _DEFERRED.isdisjoint(map(type, sequences)):
+        return tuple(itertools.chain.from_iterable(sequences))
+    parts: list[Sequence[port.Event]] = []
+    for kind, group in itertools.groupby((part for one in sequences for part in parts_of(one) if part), type):
+        run = list(group)
+        parts += run if kind is Deletions else [tuple(itertools.chain.from_iterable(run))]
+    return Joined(parts) if len(parts) > 1 else next(iter(parts), ())
+
+
+def compress(changes: Iterable[port.Event]) -> Sequence[port.Event]:
+    """Return the same events of one revision, in a form in which a prefix of a large deletion is found quickly."""
+    parts: list[Sequence[port.Event]] = []
+    for is_deleted, group in itertools.groupby(changes, operator.attrgetter("deleted")):
+        run = tuple(group)
+        keys = [change.item.key for change in run] if is_deleted and len(run) >= MANY_KEYS else []
+        parts.append(Deletions(keys, run[0].item.mod_revision) if keys and keys == sorted(keys) else run)
+    return join(parts)
+
+
 def event(key: bytes, revision: int) -> port.Event:
     """Return the event for the deletion of a key."""
     return port.Event(port.KeyValue(key, b"", 0, revision, 0), True)
@@ -58,8 +121,10 @@ def events(keys: Sequence[bytes], revision: int) -> Sequence[port.Event]:
 
 def select(changes: Sequence[port.Event], prefix: bytes, *, exact: bool = False) -> Sequence[port.Event]:
     """Return the events of the keys that have the prefix, or with `exact`, of the key that equals it."""
-    if isinstance(changes, Deletions):
+    if type(changes) is Deletions:
         return changes.with_prefix(prefix, exact=exact)
+    if type(changes) is Joined:
+        return join([select(part, prefix, exact=exact) for part in changes.parts])
     if exact:
         return [change for change in changes if change.item.key == prefix]
     return [change for change in changes if change.item.key.startswith(prefix)]

@@ -11,6 +11,7 @@ Invariants:
 - A read at an older revision either returns complete data or is rejected as compacted.
 """
 
+import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -22,6 +23,7 @@ BLOCK: Final = 128  # changes per block; replaying half of them takes about 0.2 
 BLOCK_BYTES: Final = limits.STORE_HISTORY_BYTES // 16  # a block with large values holds fewer changes
 # Memory per event in addition to its key and value, including the keys of older revisions.
 EVENT_BYTES: Final = 850
+DELETION_BYTES: Final = 400  # for each key of a large deletion, which has no event objects
 
 Events = Sequence[port.Event]
 
@@ -53,8 +55,9 @@ class _Block:
         self.newest_s = now
         if len(self.changes) >= BLOCK or self.size_bytes >= BLOCK_BYTES:
             self.is_full = True
-            self.deletions = [change for change in self.changes if type(change) is deletions.Deletions]
-            others = [change for change in self.changes if type(change) is not deletions.Deletions]
+            parts = [part for change in self.changes for part in deletions.parts_of(change)]
+            self.deletions = [part for part in parts if type(part) is deletions.Deletions]
+            others = [part for part in parts if type(part) is not deletions.Deletions]
             self.keys = tuple(sorted([event.item.key for change in others for event in change]))
 
     def may_have(self, prefix: bytes) -> bool:
@@ -110,7 +113,8 @@ class History:
             return None
         block = self._blocks[self._block_index(revision)]
         position, keys = self._last if block.revision <= self._last[0] <= revision else (block.revision, block.before)
-        for events in block.changes[position - block.revision : revision - block.revision]:
+        changes = block.changes[position - block.revision : revision - block.revision]
+        for events in itertools.chain.from_iterable(map(deletions.parts_of, changes)):
             if isinstance(events, deletions.Deletions):
                 keys = keys.remove_all(events.keys)
                 continue
@@ -155,7 +159,9 @@ def size(events: Iterable[port.Event]) -> int:
     watch queues.
     """
     if type(events) is deletions.Deletions:  # `isinstance` is slow for an abstract base class
-        return sum(map(len, events.keys)) + len(events) * EVENT_BYTES
+        return sum(map(len, events.keys)) + len(events) * DELETION_BYTES
+    if type(events) is deletions.Joined:
+        return sum(map(size, events.parts))
     total = 0
     for event in events:
         total += len(event.item.key) + len(event.item.value) + EVENT_BYTES

@@ -87,6 +87,7 @@ class Rejected(msgspec.Struct, frozen=True):
 Result = Applied | Rejected
 
 _NUMBER: Final = operator.attrgetter("number")
+_VALUE: Final = operator.attrgetter("value")
 _ID_MASK: Final = 2**63 - 1
 _PUT_DONE: Final = port.PutDone()
 _NONE_DELETED: Final = port.Deleted(0)
@@ -135,7 +136,7 @@ def select(
 class _Draft:
     """Collects the changes that one command makes to the state. All changed keys get the same new revision."""
 
-    __slots__ = ("_growth", "attached", "events", "keys", "revision", "size_bytes", "state")
+    __slots__ = ("_growth", "attached", "earlier_events", "events", "keys", "revision", "size_bytes", "state")
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -146,6 +147,8 @@ class _Draft:
         """The change in the size of each lease's keys."""
         self.size_bytes = state.size_bytes
         self.events: list[port.Event] = []
+        self.earlier_events: tuple[Sequence[port.Event], ...] = ()
+        """The events up to the last large deletion, which precede `events`."""
 
     def perform(self, operation: commands.Operation) -> port.Response:
         key = operation.key
@@ -188,9 +191,14 @@ class _Draft:
 
     def _delete_all(self, items: Sequence[port.KeyValue]) -> port.Deleted:
         """Delete existing items, which must be sorted by key."""
-        self.keys = self.keys.remove_all([item.key for item in items])
-        self.size_bytes -= sum(map(_size, items))
-        self.events += [deletions.event(item.key, self.revision) for item in items]
+        keys = [item.key for item in items]
+        self.keys = self.keys.remove_all(keys)
+        self.size_bytes -= sum(map(len, keys)) + sum(map(len, map(_VALUE, items)))
+        if len(keys) < deletions.MANY_KEYS:
+            self.events += deletions.events(keys, self.revision)
+        else:
+            self.earlier_events += self.events, deletions.events(keys, self.revision)
+            self.events = []
         leased = [item for item in items if item.lease]
         self.attached = self.attached.remove_all(sorted([id_key(item.lease) + item.key for item in leased]))
         for item in leased:
@@ -198,7 +206,7 @@ class _Draft:
         return port.Deleted(len(items))
 
     def finish(self) -> State:
-        if not self.events:
+        if not self.events and not self.earlier_events:
             return self.state
         sizes = self.state.attached_bytes
         for lease, growth in self._growth.items():
@@ -233,7 +241,8 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
     after = draft.finish()
     result = port.TxnResult(succeeded, after.revision, responses)
     after = after if txn.request is None else _remember(after, txn.request, result)
-    return after, Applied(result, tuple(draft.events))
+    events = deletions.join((*draft.earlier_events, draft.events)) if draft.earlier_events else tuple(draft.events)
+    return after, Applied(result, events)
 
 
 def _recorded_result(state: State, request: commands.RequestId) -> Result | None:

@@ -16,7 +16,6 @@ Invariants:
 - Between two resets, a watcher receives every change.
 """
 
-import itertools
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -91,8 +90,7 @@ class Watcher:
             )
             return port.Batch(state.revision, reset=result, oldest=past.oldest_complete)
         changes, self._changes, self._count, self._size_bytes = self._changes, [], 0, 0
-        is_deferred = len(changes) == 1 and isinstance(changes[0], deletions.Deletions)
-        events = changes[0] if is_deferred else tuple(itertools.chain.from_iterable(changes))
+        events = deletions.join(changes)
         reached = self._behind - 1 if self._behind else state.revision
         self.revision = max(self.revision, reached)
         if self._behind:
@@ -183,6 +181,12 @@ class WatchHub:
         return woken
 
     def _match_many(self, events: history.Events) -> Iterable[_Match]:
+        if type(events) is deletions.Joined:
+            matches: dict[int, tuple[Iterable[Watcher], list[history.Events]]] = {}
+            for part in events.parts:
+                for watchers, changes in self._match_many(part):
+                    matches.setdefault(id(watchers), (watchers, []))[1].append(changes)
+            return [(watchers, deletions.join(parts)) for watchers, parts in matches.values()]
         if len(events) > len(self._by_prefix) + len(self._by_key):
             if isinstance(events, deletions.Deletions):
                 return self._match_sorted(events, events.keys)

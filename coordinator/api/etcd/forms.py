@@ -71,6 +71,8 @@ def _require_key(key: bytes) -> None:
 
 def _check_put(request: Any) -> None:
     _require_key(request.key)
+    if len(request.value) > limits.STORE_VALUE_BYTES:
+        raise refusals.etcd_error(_INVALID, refusals.TOO_LARGE)
     if request.ignore_value and request.value:
         raise refusals.etcd_error(_INVALID, refusals.VALUE_PROVIDED)
     if request.ignore_lease and request.lease:

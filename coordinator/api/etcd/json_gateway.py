@@ -1,4 +1,4 @@
-"""Serves etcd's API as JSON on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
+"""Serves etcd's API as JSON on the gRPC port: `/v3/*`, and the pages of `monitoring`.
 
 Each request is translated and passed to a gRPC handler, so JSON and gRPC requests undergo the same checks. An etcd
 path that has no handler is reported as unimplemented.
@@ -86,6 +86,8 @@ _METHODS: Final = {prefix + path: method for prefix in PREFIXES for path, method
 _PAGES: Final[dict[str, monitoring.Answer]] = {
     "/version": monitoring.version,
     "/health": monitoring.health,
+    "/livez": monitoring.livez,
+    "/readyz": monitoring.readyz,
     "/metrics": monitoring.metrics,
 }
 

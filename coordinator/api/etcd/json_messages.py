@@ -6,7 +6,7 @@ values. A request could then read or write the wrong data, so this module reject
 """
 
 import base64
-import binascii
+import contextlib
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
@@ -18,6 +18,7 @@ from tiercast import errors
 STREAMED_BYTES: Final = 16 * 1024  # of one request of a stream: two keys as base64, and numbers
 ERROR_CHARACTERS: Final = 300  # the last ones: the field that is wrong
 _BLANK: Final = " \t\r\n"
+_Field = descriptor.FieldDescriptor
 
 
 class UnreadableError(errors.UsageError):
@@ -31,7 +32,7 @@ def parse_request_body(body: bytes, make: Any) -> Any:
     try:
         data = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):
-        raise UnreadableError("the request body is not JSON") from None
+        raise UnreadableError("the request body is not JSON, or has further text after its JSON object") from None
     return to_message(data, make)
 
 
@@ -43,8 +44,7 @@ def to_message(data: object, make: Any) -> Any:
         raise UnreadableError("the request body is not a JSON object")
     empty_message = make()
     try:
-        _check(data, empty_message.DESCRIPTOR)
-        return json_format.ParseDict(data, empty_message, ignore_unknown_fields=True)
+        return json_format.ParseDict(_normalize_message(data, empty_message.DESCRIPTOR), empty_message)
     except (json_format.ParseError, TypeError, ValueError) as error:
         raise UnreadableError(str(error)[-ERROR_CHARACTERS:]) from None
     except RecursionError:
@@ -94,29 +94,43 @@ class RequestParser:
         self._rest = (self._rest + text).lstrip(_BLANK)
 
 
-def _check(data: dict[str, object], kind: Any) -> None:
-    """Validate the fields of a message. Raises `UnreadableError` at the first field that contains invalid base64
-    or an unknown enumeration name.
+def _normalize_message(data: dict[str, object], kind: Any) -> dict[str, object]:
+    """Return the known fields of a message, spelled as the protobuf library expects. Raises `UnreadableError` at the
+    first field that contains invalid base64 or an unknown enumeration name.
     """
     fields = {name: field for field in kind.fields for name in (field.name, field.json_name)}
+    known: dict[str, object] = {}
     for name, value in data.items():
-        field = fields.get(name)
-        for item in value if isinstance(value, list) else (value,):
-            if field is None or item is None:
-                continue
-            if field.type == descriptor.FieldDescriptor.TYPE_BYTES:
-                _check_base64(name, item)
-            elif field.enum_type is not None:
-                _check_enum_name(name, item, field.enum_type.values_by_name)
-            elif field.message_type is not None and isinstance(item, dict):
-                _check(item, field.message_type)
+        if (field := fields.get(name)) is None:
+            continue
+        if isinstance(value, list) and field.type != _Field.TYPE_BYTES:
+            known[name] = [_normalize_value(name, item, field) for item in value]
+        else:
+            known[name] = _normalize_value(name, value, field)
+    return known
 
 
-def _check_base64(name: str, value: object) -> None:
-    try:
-        base64.b64decode(value if isinstance(value, str) else "!", validate=True)
-    except (binascii.Error, ValueError):
-        raise UnreadableError(f"the field {name} is not base64") from None
+def _normalize_value(name: str, value: object, field: Any) -> object:
+    if field.type == _Field.TYPE_BYTES and value is not None:
+        return _normalize_bytes(name, value)
+    if field.type in {_Field.TYPE_INT64, _Field.TYPE_UINT64} and isinstance(value, str):
+        return None if value == "null" else value.strip(_BLANK)
+    if field.message_type is not None and isinstance(value, dict):
+        return _normalize_message(value, field.message_type)
+    if field.enum_type is not None:
+        _check_enum_name(name, value, field.enum_type.values_by_name)
+    return value
+
+
+def _normalize_bytes(name: str, value: object) -> str:
+    """Return a value as base64. etcd also accepts an array of bytes, and the line breaks that many encoders insert."""
+    with contextlib.suppress(TypeError, ValueError):
+        if isinstance(value, list):
+            return base64.b64encode(bytes(value)).decode()
+        if isinstance(value, str):
+            base64.b64decode(text := value.replace("\n", "").replace("\r", ""), validate=True)
+            return text
+    raise UnreadableError(f"the field {name} is not base64 with padding")
 
 
 def _check_enum_name(name: str, value: object, known: Iterable[str]) -> None:

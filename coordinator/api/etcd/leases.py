@@ -15,12 +15,17 @@ from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import limits
 
+ETCD_MAX_TTL_S = 9_000_000_000
+
 
 async def grant(call: service.Call) -> Any:
     if call.request.ID:
         raise refusals.unsupported_error("choosing the lease id", "use ID 0 to let the server choose the id")
-    if call.request.TTL > limits.KV_LEASE_MAX_S:
+    if call.request.TTL > ETCD_MAX_TTL_S:
         raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
+    if call.request.TTL > limits.KV_LEASE_MAX_S:
+        message = f"tiercast: the lease TTL is too long: {call.request.TTL} s (limit {limits.KV_LEASE_MAX_S:.0f})"
+        raise refusals.etcd_error(grpc.StatusCode.OUT_OF_RANGE, message)
     ttl_s = max(float(call.request.TTL), limits.KV_LEASE_MIN_S)
     lease = await leases.grant(call.ctx, call.caller, kv.Grant(ttl_s=ttl_s))
     header = await service.build_header(call.ctx, rpc_pb2.ResponseHeader)

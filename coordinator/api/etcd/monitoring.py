@@ -1,4 +1,4 @@
-"""Serves `/version`, `/health` and `/metrics` of etcd's HTTP API to etcd clients, load balancers and Prometheus."""
+"""Serves the version, health checks and metrics of etcd's HTTP API to clients, load balancers and Prometheus."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -12,6 +12,7 @@ from coordinator.api.etcd import about, service
 from tiercast.api import base
 
 JSON: Final = "application/json"
+_OK: Final = "text/plain; charset=utf-8", b"ok\n"
 
 Answer = Callable[[service.Service, Any], Awaitable[tuple[str, bytes]]]
 """A handler that takes the service and the request's context, and returns a media type and a body."""
@@ -29,6 +30,17 @@ async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
     if not await served.is_serving(call):
         await call.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
     return JSON, b'{"health":"true"}'
+
+
+async def livez(_served: service.Service, _call: Any) -> tuple[str, bytes]:
+    """Report that the process responds. A restart would not help a member without a quorum, so it is alive too."""
+    return _OK
+
+
+async def readyz(served: service.Service, call: Any) -> tuple[str, bytes]:
+    """Like `health`, in the format of etcd 3.5."""
+    await health(served, call)
+    return _OK
 
 
 async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:

@@ -8,6 +8,7 @@ from typing import Final
 
 import grpc
 
+from coordinator.mic.keyspace import ceilings
 from tiercast import errors
 
 _CODE = grpc.StatusCode
@@ -56,7 +57,7 @@ LOGIN_FAILED: Final = "etcdserver: authentication failed, invalid user ID or pas
 _BY_CODE: Final = {
     "unauthenticated": (_CODE.UNAUTHENTICATED, "etcdserver: invalid auth token"),
     "not_allowed": (_CODE.PERMISSION_DENIED, "etcdserver: permission denied"),
-    "too_large": (_CODE.INVALID_ARGUMENT, TOO_LARGE),
+    "too_large": (_CODE.INVALID_ARGUMENT, ""),
     "no_space": (_CODE.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
     "busy": (_CODE.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
     "no_quorum": (_CODE.UNAVAILABLE, "etcdserver: no leader"),
@@ -76,6 +77,8 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
     if isinstance(error, EtcdError):
         return error.status, error.message
     status, etcd_message = _BY_CODE.get(error.code, (_CODE.INVALID_ARGUMENT, ""))
+    if isinstance(error, ceilings.LimitError):  # etcd has no such limit, so its text would mislead
+        etcd_message = ""
     return status, etcd_message or f"tiercast: {error.message}"
 
 

@@ -164,7 +164,6 @@ class WatchStream:
         match request.WhichOneof("request_union"):
             case "create_request":
                 await self._create(request.create_request)
-                await self._catch_up()
             case "cancel_request" if self._open.pop(request.cancel_request.watch_id, None) is not None:
                 await self._send(None, watch_id=request.cancel_request.watch_id, canceled=True)
             case "progress_request":
@@ -192,6 +191,7 @@ class WatchStream:
             await self._send(0, watch_id=number, canceled=True, compact_revision=self._reads.history.oldest)
         else:
             self._open[number] = _Watch(request, wanted, start, base)
+            await self._catch_up(number)
 
     def _assign_watch_id(self, requested: int) -> int:
         if len(self._open) >= limits.KV_ETCD_WATCHES:
@@ -200,10 +200,12 @@ class WatchStream:
             raise refusals.etcd_error(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
         return requested or next(number for number in self._numbers if number not in self._open)
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self, *only: int) -> None:
         history = self._reads.history
-        for number, watch in tuple(self._open.items()):
-            current = self._reads.copy.current
+        for count, number in enumerate(only or tuple(self._open), 1):
+            if not count % limits.KV_EVENTS_PER_TURN:
+                await anyio.sleep(limits.KV_TURN_PAUSE_S)
+            watch, current = self._open[number], self._reads.copy.current
             if current is None or current.generation != watch.seen.generation:
                 await self._send_compacted(number, history.oldest)
                 continue

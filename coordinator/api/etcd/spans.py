@@ -16,6 +16,7 @@ from coordinator.store import commands, port
 from tiercast.common import limits
 
 FROM_KEY: Final = b"\0"
+KEY_BYTES: Final = limits.STORE_KEY_BYTES - len(keys.KV)
 _END: Final = commands.prefix_end(keys.KV)
 
 
@@ -54,9 +55,17 @@ def to_store_key(key: bytes) -> bytes:
     """Convert an etcd client's key to the key in the store by adding the prefix `/kv/`. Raises `EtcdError` if the
     key is too long.
     """
-    if len(key) + len(keys.KV) > limits.STORE_KEY_BYTES:
-        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
+    if len(key) > KEY_BYTES:
+        message = f"tiercast: the key is too long: {len(key)} bytes (limit {KEY_BYTES})"
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, message)
     return keys.KV + key
+
+
+def _to_store_bound(key: bytes) -> bytes:
+    """Convert the start or the end of a range. One that is longer than any key, such as the start of the page after
+    a very long key, is replaced by the next key that can exist.
+    """
+    return commands.prefix_end(keys.KV + key[:KEY_BYTES]) if len(key) > KEY_BYTES else keys.KV + key
 
 
 def to_client_key(key: bytes) -> bytes:
@@ -76,10 +85,12 @@ def from_request_range(key: bytes, range_end: bytes) -> Span:
     """
     if not range_end:
         return Span(from_single_key(key))
-    start = from_single_key(key or FROM_KEY)
+    start = _to_store_bound(b"" if key == FROM_KEY else key)
+    if start == _END:  # the range begins after the last possible key
+        return Span(last := keys.KV + key[:KEY_BYTES], last)
     if range_end == FROM_KEY:
         return Span(start, _END)
-    return Span(start, min(to_store_key(range_end), _END)) if range_end > key else Span(start, start)
+    return Span(start, _to_store_bound(range_end)) if range_end > key else Span(start, start)
 
 
 def is_empty(span: Span) -> bool:

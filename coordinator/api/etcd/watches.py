@@ -38,8 +38,8 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        items = (self.event.item, *(() if self.before is None else (self.before,)))
-        return sum(len(item.key) + len(item.value) for item in items)
+        item, before = self.event.item, self.before
+        return len(item.key) + len(item.value) + (0 if before is None else len(before.key) + len(before.value))
 
 
 class _Watch:
@@ -208,10 +208,8 @@ class _Watches:
 
     def _assign_watch_id(self, request: int) -> int:
         """Return the ID for a new watch: the ID that the client requested, or a free ID if the client requested 0.
-        Raises `UsageError` for an invalid ID, and `TooLargeError` if the stream has too many watches.
+        Raises `UsageError` for an invalid ID.
         """
-        if len(self._open) >= limits.KV_ETCD_WATCHES:
-            raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
         if not 0 <= request < WATCH_IDS:
             raise errors.UsageError(f"invalid watch id {request} (must be between 0 and {WATCH_IDS - 1})")
         if request in self._open and request:

@@ -19,6 +19,10 @@ RESPONSE_BURST_S = 0.05
 RESPONSE_TICK_S = 0.001  # the resolution of the event loop's timers
 
 
+class LimitError(errors.NoSpaceError):
+    """A limit has been reached although the store itself has space left."""
+
+
 class Ceiling:
     """Limits the number of things of one kind that each account holds."""
 
@@ -27,7 +31,7 @@ class Ceiling:
         noun: str,
         limit: int,
         hint: str,
-        error: type[errors.TiercastError] = errors.NoSpaceError,
+        error: type[errors.TiercastError] = LimitError,
     ) -> None:
         """`noun` is a plural. Clients report a `NoSpaceError` at once, but retry a `BusyError` in silence."""
         self.noun = noun

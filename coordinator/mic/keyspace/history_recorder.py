@@ -160,9 +160,9 @@ class Recorder:
 
     # --- after a commit -----------------------------------------------------------------------------------------------
 
-    def apply(self, events: Iterable[port.Event], revision: int, wall: float) -> None:
+    def apply(self, events: Iterable[port.Event], revision: int, wall: float) -> Iterator[None]:
         """Follow the store up to `revision`. `events` are the new records and the changes of the keys under the
-        prefixes, as whole transactions.
+        prefixes, as whole transactions. The work is done in steps, between which the caller can pause.
         """
         for _, group in itertools.groupby(events, _REVISION):
             stored, changes = [], []
@@ -175,10 +175,10 @@ class Recorder:
             if is_one_put and changes[0].item.key not in self._unrecorded and not changes[0].deleted:
                 self.index.insert(stored[0], key_history.ENTRY.decode(stored[0].value))  # the usual case
             else:
-                self._apply_transaction(stored, changes, wall)
+                yield from self._apply_transaction(stored, changes, wall)
         self._revision = revision
 
-    def _apply_transaction(self, stored: list[port.KeyValue], changes: list[port.Event], wall: float) -> None:
+    def _apply_transaction(self, stored: list[port.KeyValue], changes: list[port.Event], wall: float) -> Iterator[None]:
         recorded, deletions = self._load(stored)
         for event in changes:
             item = event.item
@@ -189,8 +189,9 @@ class Recorder:
                 self._add_deletion(item, deletion, wall)
             elif item.key not in recorded and (not item.lease or item.key in self.index.slots):
                 self.index.add(_entry_without_author(item, wall))
+            yield
         for store_key, deletion in deletions.items():
-            self._finish_deletion(store_key, deletion)
+            yield from self._finish_deletion(store_key, deletion)
 
     def _load(self, stored: Sequence[port.KeyValue]) -> tuple[set[bytes], dict[bytes, key_history.Deletion]]:
         """Index the entries that the index has not written itself. Return their keys, and the records of deletions."""
@@ -230,10 +231,11 @@ class Recorder:
         kind = _Type.EXPIRE if account is None else _Type.DELETE
         self.index.add(key_history.Entry(item.key, kind, wall, account or "", revision=item.mod_revision))
 
-    def _finish_deletion(self, store_key: bytes, deletion: key_history.Deletion) -> None:
+    def _finish_deletion(self, store_key: bytes, deletion: key_history.Deletion) -> Iterator[None]:
         if deletion.is_purge:
             for key in self.index.keys_in(deletion.ranges):
-                self.index.remove(slot for slot in self.index.slots[key] if slot.revision <= deletion.revision)
+                self.index.remove(slot for slot in self.index.slots.get(key, ()) if slot.revision <= deletion.revision)
+                yield
         self.index.write(commands.Delete(store_key))
 
     # --- after missed events ------------------------------------------------------------------------------------------
@@ -253,7 +255,7 @@ class Recorder:
                 last = [slot for slot in self.index.slots[key] if slot.revision <= deletion.revision][-1:]
                 if last and last[0].type is _Type.PUT and not last[0].lease:  # a leased key may have expired before
                     self.index.add(_entry_of_deletion(key, deletion))
-            self._finish_deletion(store_key, deletion)
+            finish(self._finish_deletion(store_key, deletion))
         current = {item.key: item for item in self.covered(scan)}
         for key, slots in list(self.index.slots.items()):
             if key.startswith(self.prefixes):
@@ -298,6 +300,12 @@ class Recorder:
         for slots in [slots for slots in self.index.slots.values() if slots[-1].type is not _Type.PUT]:
             if wall - slots[-1].entry.time > limits.KV_HISTORY_DELETED_S:
                 self.index.remove(slots)
+
+
+def finish(steps: Iterator[None]) -> None:
+    """Run all remaining steps without a pause."""
+    for _ in steps:
+        pass
 
 
 def _entry_without_author(item: port.KeyValue, wall: float) -> key_history.Entry:

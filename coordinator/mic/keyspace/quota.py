@@ -13,7 +13,7 @@ import anyio
 
 from coordinator import effects
 from coordinator.config import upward_keys
-from coordinator.mic.keyspace import attachments, history_recorder, server_keys, site_quota
+from coordinator.mic.keyspace import attachments, ceilings, history_recorder, server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records
 from coordinator.store import port
@@ -22,6 +22,7 @@ from tiercast.common import limits
 
 COUNTED_S = 15.0  # counting a full quota takes about a second
 AGAIN_S = 0.5  # after a failed read
+HISTORY_KEYS_PER_TURN = 100  # about 2 ms
 NO_GROWTH = history_recorder.NO_GROWTH
 
 
@@ -148,9 +149,19 @@ class Usage:
             if batch.reset is not None:
                 self._reset(batch.reset, await self._read_key_leases(batch.reset))
             elif self._history_events:
-                self.history.apply(self._history_events, batch.revision, self._wall())
+                await self._update_history(batch.revision)
                 self._history_events = []
             self._finish_batch(batch)
+
+    async def _update_history(self, revision: int) -> None:
+        steps = self.history.apply(self._history_events, revision, self._wall())
+        try:
+            for count, _ in enumerate(steps, 1):
+                if not count % HISTORY_KEYS_PER_TURN:
+                    await anyio.sleep(limits.KV_TURN_PAUSE_S)
+        finally:
+            if self._watching is not None and self._watching.cancel_called:
+                history_recorder.finish(steps)  # the next watch must not find half of a transaction
 
     async def _read_key_leases(self, scan: port.Scan) -> set[int]:
         """Return the leases of puts with a TTL, if the history needs them."""
@@ -261,7 +272,7 @@ class Usage:
                 hint=self._no_space_hint(),
             )
         if new_keys and self.total_keys + new_keys > self.quota_keys:
-            raise errors.NoSpaceError(
+            raise ceilings.LimitError(
                 f"too many keys under /kv/: the request adds {new_keys} to the existing {self.total_keys} (limit "
                 f"{self.quota_keys})",
                 hint=self._no_space_hint(),

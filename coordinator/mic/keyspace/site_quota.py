@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from coordinator import names
 from coordinator.config import published_keys
-from tiercast import errors
+from coordinator.mic.keyspace import ceilings
 from tiercast.common import limits
 
 Sites = Mapping[names.SiteName, tuple[bytes, ...]]
@@ -48,7 +48,7 @@ class SiteQuota:
                     used[prefix][1] += size_bytes
         for site, prefixes in self.sites.items():
             if not grown.isdisjoint(prefixes) and (excess := _excess(site, prefixes, used)):
-                raise errors.NoSpaceError(excess, hint="delete published keys, or use a key that is not published")
+                raise ceilings.LimitError(excess, hint="delete published keys, or use a key that is not published")
 
     def totals(self) -> dict[names.SiteName, tuple[int, int]]:
         """Return the number and the size of the keys that are published to each site."""

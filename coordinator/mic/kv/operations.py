@@ -28,6 +28,7 @@ from tiercast.common import limits
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
 EVENT_BYTES = 150  # of an event in a response, besides its key and value
+EXEMPT_PREFIX_KEYS = 10_000  # the limit on a deletion up to 0.8.0, which ignored the end of its range
 
 
 class ReadSpace(Protocol):
@@ -415,22 +416,33 @@ async def check_leases_and_deletes(access: Access, branches: transactions.Branch
     Raises `NotFoundError` if the transaction uses a lease that does not exist or was not created by a user. Raises
     `TooLargeError` if a deletion covers so many keys that it would block the store.
     """
-    for operation in (*branches.success, *branches.failure):
-        match operation:
-            case commands.Put(lease=lease) if lease and await access.space.store.get(keys.kv_lease(lease)) is None:
+    store = access.space.store
+    for branch in (branches.success, branches.failure):
+        for lease in [one.lease for one in branch if isinstance(one, commands.Put) and one.lease]:
+            if await store.get(keys.kv_lease(lease)) is None:
                 raise errors.NotFoundError(
                     f"lease {lease} does not exist",
                     hint="run `tiercast kv lease list` to see the existing leases",
                 )
-            case commands.Delete(key, end) if end:
-                page = await access.space.store.scan(key, limit=limits.KV_DELETE_KEYS)
-                if page.more:
-                    raise errors.TooLargeError(
-                        f"too many keys to delete in one request (limit {limits.KV_DELETE_KEYS})",
-                        hint="delete the keys in several requests with longer prefixes",
-                    )
-            case _:
-                pass
+        if ranges := [(one.key, one.end) for one in branch if isinstance(one, commands.Delete) and one.end]:
+            await _check_deleted_keys(store, ranges)
+
+
+async def _check_deleted_keys(store: port.Store, ranges: Sequence[port.KeyRange]) -> None:
+    """Raise `TooLargeError` if the ranges together have too many keys for one deletion. Ranges that earlier releases
+    accepted, because few keys have the start of any range as their prefix, are exempt.
+    """
+
+    async def count(bounds: port.KeyRange) -> int:
+        return (await store.scan(keys.KV, limit=1, between=bounds)).count
+
+    total = sum([await count(bounds) for bounds in ranges])
+    for start, _end in ranges if total > limits.KV_DELETE_KEYS else ():
+        if await count((start, commands.prefix_end(start))) > EXEMPT_PREFIX_KEYS:
+            raise errors.TooLargeError(
+                f"too many keys to delete in one request: {total} (limit {limits.KV_DELETE_KEYS})",
+                hint="delete the keys in several requests with longer prefixes",
+            )
 
 
 _TARGETS: Final = {

@@ -5,7 +5,7 @@ over the sites' connections.
 import contextlib
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import anyio
 import anyio.to_thread
@@ -180,30 +180,34 @@ class Publisher:
                     if self.sites() is not sites:
                         return
                     self.origin = built
-                elif self.origin is not None and len(batch.events) > limits.KV_EVENTS_PER_TURN:
-                    self._watch = None  # its revision is ahead of the origin until the batch is applied
-                    batch = await _published_part(self.origin, batch)
-                    self._watch = watch
-                if self.origin is None:
+                if (source := self.origin) is None:
                     return
-                affected = self.origin.apply(_changes(batch), batch.revision)
+                if len(batch.events) > limits.KV_EVENTS_PER_TURN:
+                    self._watch = None  # its revision is ahead of the origin until the batch is applied
+                    prepared = await _prepare_large_batch(source, batch)
+                    self._watch = watch
+                else:
+                    prepared = source.prepare(_changes(batch.events))
+                if self.origin is not source:
+                    return
+                affected = source.commit(prepared, batch.revision)
                 for site in affected if batch.reset is None else sites:
                     self.service.notify_paced(site)
 
 
-async def _published_part(source: origin.Origin, batch: port.Batch) -> port.Batch:
-    """Return a large batch without the keys that no site receives, and let the event loop serve others meanwhile."""
+async def _prepare_large_batch(source: origin.Origin, batch: port.Batch) -> origin.Prepared:
+    """Compute the effect of a large batch, and let the event loop serve others meanwhile."""
     events: list[port.Event] = []
     for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
         part = batch.events[start : start + limits.KV_EVENTS_PER_TURN]
         events += (event for event in part if source.is_published(event.item.key))
         await anyio.sleep(limits.KV_TURN_PAUSE_S)
-    return port.Batch(batch.revision, tuple(events))
+    return await anyio.to_thread.run_sync(source.prepare, _changes(events))
 
 
 def _entry(item: port.KeyValue) -> hash_tree.Entry:
     return hash_tree.Entry(item.key, item.value, item.create_revision, item.mod_revision, item.version, item.lease)
 
 
-def _changes(batch: port.Batch) -> Iterator[snapshot.Change]:
-    return ((event.item.key, None if event.deleted else _entry(event.item)) for event in batch.events)
+def _changes(events: Iterable[port.Event]) -> Iterator[snapshot.Change]:
+    return ((event.item.key, None if event.deleted else _entry(event.item)) for event in events)

@@ -16,6 +16,8 @@ from coordinator.propagation.keys import batch_signature, hash_tree, messages, s
 
 Sites = Mapping[names.SiteName, tuple[bytes, ...]]
 Grants = Mapping[names.SiteName, tuple[messages.Grant, ...]]
+Prepared = Mapping[bytes, tuple[hash_tree.Node, int]]
+"""For each changed prefix, its new tree and the newest creation revision of a deleted key."""
 
 
 class Origin:
@@ -51,17 +53,29 @@ class Origin:
         """Apply the store's key changes up to `revision`, and return the sites that the changes affect. The changes
         must consist of whole transactions.
         """
+        return self.commit(self.prepare(changes), revision)
+
+    def prepare(self, changes: Iterable[snapshot.Change]) -> Prepared:
+        """Compute the effect of key changes without applying them. Another thread may use the origin meanwhile."""
         by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
+        deleted_until: dict[bytes, int] = {}
         for key, entry in changes:
             for prefix in self._matcher.matching_prefixes(key):
                 of_prefix = by_prefix.setdefault(prefix, {})
                 if entry is None and (deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)):
-                    self._deleted_until[prefix] = max(self._deleted_until[prefix], deleted.create_revision)
+                    deleted_until[prefix] = max(deleted_until.get(prefix, 0), deleted.create_revision)
                 of_prefix[key] = entry
-        for prefix, of_prefix in by_prefix.items():
-            self._trees[prefix] = hash_tree.apply_changes(self._trees[prefix], of_prefix)
+        return {
+            prefix: (hash_tree.apply_changes(self._trees[prefix], of_prefix), deleted_until.get(prefix, 0))
+            for prefix, of_prefix in by_prefix.items()
+        }
+
+    def commit(self, prepared: Prepared, revision: int) -> set[names.SiteName]:
+        """Apply the result of the last `prepare`, and return the sites that it affects."""
+        for prefix, (tree, deleted_until) in prepared.items():
+            self._trees[prefix], self._deleted_until[prefix] = tree, max(self._deleted_until[prefix], deleted_until)
         self.revision = max(self.revision, revision)
-        affected = {site for prefix in by_prefix for site in self._readers[prefix]}
+        affected = {site for prefix in prepared for site in self._readers[prefix]}
         self.advance(affected)
         return affected
 

@@ -8,19 +8,22 @@ import subprocess
 
 import anyio
 import anyio.to_thread
+import grpc
+import grpc.aio
 import msgspec
 import pytest
+from aetcd.rpc import rpc_pb2
 
 from bench import ports
 from coordinator import names
 from coordinator.api.etcd import listener, service, watches
 from coordinator.domains import accounts, scopes
-from coordinator.mic.kv import limit_usage
+from coordinator.mic.kv import limit_usage, operations
 from coordinator.mic.problems import of_system
 from coordinator.store import commands, port
 from coordinator.trust import authority, certificates, tokens
 from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import conditions, resource_metrics
+from tests.support import conditions, etcd_sides, resource_metrics
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
@@ -203,3 +206,32 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
             assert await shop.good("put", "a", "1") == "OK\n"
         finally:
             await made.close()
+
+
+async def test_a_deletion_is_limited_by_the_keys_in_its_ranges(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "KV_DELETE_KEYS", 4)
+    monkeypatch.setattr(operations, "EXEMPT_PREFIX_KEYS", 2)
+    async with shops.opened(tmp_path) as shop:
+        for folder, count in (("a", 9), ("b", 3), ("c", 3), ("d", 5)):
+            for number in range(count):
+                _store(shop, commands.put(f"/kv/{folder}/{number}".encode(), b""))
+        for words, stdin, count in (
+            (("del", "a/", "--prefix"), "", 9),
+            (("del", "b/", "d"), "", 6),
+            (("txn",), "\ndel b/ --prefix\ndel c/ --prefix\n\n\n", 6),
+        ):
+            code, _out, error = await shop.etcdctl(*words, stdin=stdin)
+            assert (code, f"too many keys to delete in one request: {count} (limit 4)" in error) == (1, True), error
+        assert await shop.good("del", "a/", "a/4") == "4\n", "the keys after the end do not count"
+        assert await shop.good("del", "b/0", "--from-key") == "11\n", "0.8.0 accepts this range"
+
+
+async def test_one_stream_has_all_watches_of_its_account(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "KV_WATCHES", 1100)
+    async with shops.opened(tmp_path) as shop:
+        pems = [(tmp_path / name).read_bytes() for name in ("ca.pem", "key.pem", "cert.pem")]
+        async with grpc.aio.secure_channel(f"127.0.0.1:{shop.port}", grpc.ssl_channel_credentials(*pems)) as channel:
+            requests = [rpc_pb2.WatchCreateRequest(key=b"%d" % number) for number in range(1101)]
+            *accepted, refused = await etcd_sides.Side(channel, shop.world.token.text).watch(requests, 1101)
+    assert not any(answer.get("canceled") for answer in accepted)
+    assert refused["cancel_reason"] == "tiercast: too many watches for the account admin (limit 1100)"

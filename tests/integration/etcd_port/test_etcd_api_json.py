@@ -117,6 +117,9 @@ async def test_requests_are_answered_as_etcd_answers_them(tmp_path: pathlib.Path
         for path in ("/version", "/health"):
             async with ours.get(path) as one, theirs.get(path) as other:
                 assert set(await one.json()) == set(json.loads(await other.text()))
+        for path in ("/livez", "/readyz", "/readyz?verbose"):
+            async with ours.get(path) as response:
+                assert (response.status, await response.text()) == (200, "ok\n")
         async with ours.get("/metrics") as response:
             assert "\netcd_server_has_leader 1.0\n" in await response.text()
 

@@ -20,14 +20,14 @@ from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
 from coordinator import effects
-from coordinator.store import history, port
+from coordinator.store import deletions, history, port
 from tiercast import errors
 from tiercast.common import limits
 
 
 class _Change(NamedTuple):
     revision: int
-    events: tuple[port.Event, ...]
+    events: history.Events
     received_at: float
 
 
@@ -85,14 +85,13 @@ class SharedWatches:
 
     def read(self, prefix: bytes, from_revision: int, *, exact: bool) -> port.Batch:
         """Return the changes to a prefix from a revision that is in the history, or the first part of many."""
-        matches = bytes.__eq__ if exact else bytes.startswith
-        events: list[port.Event] = []
+        parts, count = [], 0
         first = bisect.bisect_left(self._changes, from_revision, key=operator.attrgetter("revision"))
         for change in self._changes[first:]:
-            events += [event for event in change.events if matches(event.item.key, prefix)]
-            if len(events) >= limits.STORE_WATCH_EVENTS:
-                return port.Batch(change.revision, tuple(events))
-        return port.Batch(self.revision, tuple(events))
+            parts.append(deletions.select(change.events, prefix, exact=exact))
+            if (count := count + len(parts[-1])) >= limits.STORE_WATCH_EVENTS:
+                return port.Batch(change.revision, deletions.join(parts))
+        return port.Batch(self.revision, deletions.join(parts))
 
     def compact(self, revision: int) -> None:
         """Treat the changes before a revision as unknown."""
@@ -144,7 +143,8 @@ class SharedWatches:
     def _split(self, batch: port.Batch) -> list[_Change]:
         now, by_revision = self._clock.monotonic(), operator.attrgetter("item.mod_revision")
         return [
-            _Change(revision, tuple(events), now) for revision, events in itertools.groupby(batch.events, by_revision)
+            _Change(revision, deletions.compress(events), now)
+            for revision, events in itertools.groupby(batch.events, by_revision)
         ]
 
     async def _follow(self) -> None:
@@ -172,13 +172,19 @@ class SharedWatches:
         for change in self._split(batch):
             self._changes.append(change)
             self._size_bytes += history.size(change.events)
-            changed = [event.item.key for event in change.events]
-            prefixes = {(key[:length], False) for key in changed for length in self._lengths}
-            for target in (*prefixes, *((key, True) for key in changed)):
-                for watch in self._watches.get(target, ()):
-                    watch.wake(change.revision)
+            for part in deletions.parts_of(change.events):
+                for target in self._affected_targets(part):
+                    for watch in self._watches.get(target, ()):
+                        watch.wake(change.revision)
         self.revision = batch.revision
         self._trim(self._clock.monotonic())
+
+    def _affected_targets(self, events: history.Events) -> list[tuple[bytes, bool]]:
+        if type(events) is deletions.Deletions and len(events) > len(self._watches):
+            return [(prefix, exact) for prefix, exact in self._watches if events.with_prefix(prefix, exact=exact)]
+        changed = [event.item.key for event in events]
+        prefixes = {(key[:length], False) for key in changed for length in self._lengths}
+        return [*prefixes, *((key, True) for key in changed)]
 
     def _trim(self, now: float) -> None:
         count = 0

@@ -28,6 +28,7 @@ from coordinator.store.backends.etcd import (
     refusals,
 )
 from tiercast import errors
+from tiercast.common import limits
 
 # A frozen member's stream looks like an idle one, so the member is checked after this silence.
 IDLE_S: Final = 2.0
@@ -188,7 +189,9 @@ class EtcdWatch:
 
     async def _batch(self, opened: administration.StoreHandle, changes: list[messages.Change]) -> port.Batch:
         events, data = [], opened.root.to_etcd_key(b"")
-        for change in changes:
+        for count, change in enumerate(changes, 1):
+            if not count % limits.KV_EVENTS_PER_TURN:
+                await asyncio.sleep(0)
             if not change.kv.key.startswith(data):
                 continue
             if change.type == "DELETE":

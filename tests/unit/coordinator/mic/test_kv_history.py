@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from coordinator.config import model
-from coordinator.mic.keyspace import history_recorder
+from coordinator.mic.keyspace import history_recorder, quota
 from coordinator.mic.kv import history
 from coordinator.mic.state import key_history, keys
 from coordinator.runtime.store import etcd
@@ -385,3 +385,26 @@ async def test_a_purge_is_not_mistaken_for_the_repetition_of_a_deletion():
         await world.put("flags/password", "secret")
         await world.call(V.KV_DELETE, kv.Delete(key="flags/password", request="same"))
         await world.call(V.KV_PURGE, kv.Purge(key="flags/password", request="same"), errors.ReusedKeyError.code)
+
+
+@pytest.mark.parametrize("prefixes", [("flags/",), ("flags/", "other/")])
+async def test_a_large_deletion_is_recorded_in_steps_also_if_the_prefixes_change(world, monkeypatch, prefixes):
+    monkeypatch.setattr(quota, "HISTORY_KEYS_PER_TURN", 2)
+    async with world.leader():
+        names = [f"flags/{number}" for number in range(9)]
+        await world.call(V.KV_TXN, kv.Txn(success=tuple(put(name, "on") for name in names)))
+        await world.stored()
+        space, sleep, seen = world.served.ctx.kv, anyio.sleep, []
+
+        async def pause(delay_s):
+            if 9 < world.index.entries < 18:
+                seen.append(world.index.entries)
+                space.usage.keep_history(tuple(keys.KV + prefix.encode() for prefix in prefixes))
+            await sleep(delay_s)
+
+        monkeypatch.setattr(anyio, "sleep", pause)
+        await world.call(V.KV_DELETE, kv.Delete(key="flags/", prefix=True))
+        await conditions.eventually(lambda: world.index.entries == 18 and space.usage.is_counted)
+        assert seen[0] == 11
+        for name in names:
+            assert await world.changes(name) == [("delete", "admin"), ("on", "admin")]

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from coordinator.store import commands, deletions, image, mvcc, tree, watch
+from coordinator.store import commands, deletions, history, image, mvcc, tree, watch
 from coordinator.store.backends import replica
 from tiercast.common import limits
 
@@ -72,3 +72,37 @@ async def test_a_large_lease_ends_atomically_and_only_its_readers_build_events(
     for batch, expected in zip(batches, (keys[:1000], keys, keys[1000:], [b"k0007"]), strict=True):
         assert list(batch.events) == [event(key, 3) for key in expected]
     assert [len(member.scan(watch.ScanQuery(b"k"), revision).items) for revision in (2, 3)] == [2000, 0]
+
+
+@pytest.mark.anyio
+async def test_large_deletions_among_puts_reach_each_watcher_in_order_without_events_being_built(monkeypatch):
+    member, keys = replica.Replica(mvcc.State()), [b"k%04d" % number for number in range(3000)]
+    member.apply(commands.Txn(success=tuple(commands.put(key, b"v") for key in keys)))
+    built, event = [], deletions.event
+    monkeypatch.setattr(deletions, "event", lambda key, revision: built.append(key) or event(key, revision))
+    targets = [(b"", False), (b"k", False), (b"k2", False), (b"k0007", True), (b"z", True)]
+    watches = [member.open_watch(prefix, 2, exact=exact) for prefix, exact in targets]
+    operations = (
+        commands.put(b"z", b"v"),
+        commands.delete_prefix(b"k2"),
+        commands.put(b"kk", b"v"),
+        commands.delete_prefix(b"k0"),
+        commands.delete(b"k1000"),
+    )
+    member.apply(commands.Txn(success=operations))
+    watches += [member.open_watch(prefix, 2, exact=exact) for prefix, exact in targets]
+    batches = [await one.next() for one in watches]
+    assert len(built) < 20
+    changed = [b"z", *keys[2000:], b"kk", *keys[:1001]]
+    for batch, (prefix, _exact) in zip(batches, targets * 2, strict=True):
+        assert [change.item.key for change in batch.events] == [key for key in changed if key.startswith(prefix)]
+    events, listed = batches[0].events, list(batches[0].events)
+    assert (events[-1], events[1001], list(events[990:1010])) == (listed[-1], listed[1001], listed[990:1010])
+    assert list(deletions.compress(listed)) == listed
+    member.apply(commands.Txn(success=(commands.put(b"a", b"v"),)))
+    assert [len(member.scan(watch.ScanQuery(b"k"), revision).items) for revision in (1, 2)] == [3000, 1000]
+
+
+def test_the_largest_deletion_fits_into_the_history():
+    largest = deletions.Deletions([bytes(200)] * limits.KV_DELETE_KEYS, 1)
+    assert history.size(largest) < limits.STORE_HISTORY_BYTES
