@@ -147,6 +147,8 @@ class Terminal:
         self.environment: dict[str, str] = {"HOME": str(directory)}
         place = contexts.path(self.environment)
         contexts.write_context(place, "demo", self.system.place, b"PEM", "secret-token")
+        self.random: Counting | None = None
+        """If set, the IDs continue from one command to the next."""
         self.connected: list[contexts.Context] = []
 
     def run(self, *words: str, typed: str = "", stdin: bytes = b"", colour: bool = False) -> Done:
@@ -171,7 +173,7 @@ class Terminal:
             talk=stderr,
             terminal=terminal,
             clock=self.clock,
-            random=Counting(),
+            random=self.random or Counting(),
             sleep=self.clock.sleep,
             connect=self._connect,
             catalogue=lambda _tell: builders.CATALOGUE,

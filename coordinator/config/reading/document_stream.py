@@ -47,10 +47,14 @@ class Text:
         self.findings = collector or findings.Findings()
         self.lost = lost or RejectedPaths([], [])
         self.lines_before = lines_before
+        self.is_settings = False
+        """Whether the text is a file of `kv apply`, whose scalars and keys count only as they are spelled."""
 
     def fresh_copy(self) -> "Text":
         """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
-        return Text(self.file, self.text, lines_before=self.lines_before)
+        copy = Text(self.file, self.text, lines_before=self.lines_before)
+        copy.is_settings = self.is_settings
+        return copy
 
     def copy_findings(self, other: "Text") -> None:
         """Copy the errors and warnings from `other`, which is another attempt to parse the same text."""

@@ -237,6 +237,8 @@ class _PositionTrackingParser:
             )
             value = ""
         except scalars.NumberRangeError as error:
+            if self._source.is_settings:
+                return 0.0
             self._report(place, str(error), f'write it in quotes: "{written[:60]}"')
             value = written
         else:

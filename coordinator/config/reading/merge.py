@@ -106,11 +106,10 @@ def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> ParsedPar
     value, mark = parsed
     if isinstance(value, dict):
         return ParsedPart(text, value, lambda: mark)
-    text.report_error(
-        (1, 1),
-        "the document must be a map of sections, but it is a list or a single value",
-        "start the document with the line `schema: tiercast/2`",
-    )
+    what, hint = "sections", "start the document with the line `schema: tiercast/2`"
+    if text.is_settings:
+        what, hint = "names and values", "write each key as `name: value`; for an export, use `tiercast kv import`"
+    text.report_error((1, 1), f"the document must be a map of {what}, but it is a list or a single value", hint)
     return None
 
 

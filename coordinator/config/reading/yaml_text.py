@@ -119,6 +119,7 @@ class _Composer:
         self._source = source
         self._next = yaml.CSafeLoader(text).get_event
         self._hidden = hidden
+        self._reuse_hint = "write the values out in each place" if source.is_settings else _TEMPLATES
         self._names: dict[str, str] = {}
         """The interned unquoted keys. A large document repeats the same few keys many times."""
         self._path: list[str | int] = []
@@ -146,7 +147,7 @@ class _Composer:
         line, column = start.line + 1, start.column + 1
         if event.anchor is not None:
             feature = "aliases" if kind is yaml.AliasEvent else "anchors"
-            self._report(event, f"YAML {feature} are not supported", _TEMPLATES)
+            self._report(event, f"YAML {feature} are not supported", self._reuse_hint)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.PositionNode(line, column, key_line, key_column)
@@ -176,6 +177,8 @@ class _Composer:
         try:
             return scalars.resolve(text)
         except scalars.NumberRangeError as error:
+            if self._source.is_settings:
+                return 0.0
             self._report(event, str(error), f'write it in quotes: "{text[:60]}"')
             self._source.lost.stand_ins.append(tuple(self._path))
             return text
@@ -219,7 +222,10 @@ class _Composer:
         self._path.pop()
         scalar = type(event) is yaml.ScalarEvent
         if scalar and not event.style and event.value == "<<":
-            self._report(event, "YAML merge keys are not supported", _TEMPLATES)
+            self._report(event, "YAML merge keys are not supported", self._reuse_hint)
+        elif scalar and self._source.is_settings and not isinstance(value, str):
+            self._path.append(event.value)
+            return str(event.value)
         elif not isinstance(value, str):
             hint = f'write it in quotes: "{event.value[:60]}"' if scalar else ""
             self._report(event, "a key must be text, but YAML reads this key as another type", hint)

@@ -391,11 +391,15 @@ def check(branches: transactions.Branches) -> None:
     it has no operations.
     """
     operations = (*branches.success, *branches.failure)
-    count = len(operations) + len(branches.compare)
-    if count > limits.KV_TXN_OPERATIONS:
-        raise errors.TooLargeError(
-            f"too many operations in one transaction: {count} (limit {limits.KV_TXN_OPERATIONS})"
-        )
+    if len(operations) + len(branches.compare) > limits.KV_TXN_OPERATIONS:
+        ranges = sum(not isinstance(one, commands.Put) and bool(one.end) for one in operations)
+        for noun, count, limit in (
+            ("operations", len(operations) + len(branches.compare), limits.KV_TXN_PARTS),
+            ("conditions", len(branches.compare), limits.KV_TXN_CONDITIONS),
+            ("operations on a prefix", ranges, limits.KV_TXN_OPERATIONS),
+        ):
+            if count > limit:
+                raise errors.TooLargeError(f"too many {noun} in one transaction: {count} (limit {limit})")
     if not operations:
         raise errors.UsageError(
             "the transaction contains no operations",

@@ -184,6 +184,16 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
     pair.good("kv", "del", "copy/", "--prefix", "--yes")
 
 
+def test_the_largest_change_of_a_file_is_applied_at_one_revision(pair: Pair) -> None:
+    file = pair.world.root / "settings.json"
+    for value in ("first", "x" * 3000):
+        file.write_text(json.dumps(dict.fromkeys(map(str, range(limits.KV_TXN_CONDITIONS)), value)))
+        revision = json.loads(pair.good("kv", "apply", str(file), "many/", "--yes", "-o", "json"))["revision"]
+        items = json.loads(pair.good("kv", "get", "many/", "--prefix", "-o", "json"))["items"]
+        assert [(item["value"], item["mod_revision"]) for item in items] == [(value, revision)] * 400
+    pair.good("kv", "del", "many/", "--prefix", "--yes")
+
+
 def test_the_keys_of_a_real_etcd_are_imported_byte_for_byte(pair: Pair, tmp_path: pathlib.Path) -> None:
     values = {b"moved/text": b"1\r\n", b"/moved/bytes": bytes(range(256)), b"moved/\xff": b"2", b"moved/empty": b""}
     with etcd_cluster.running(tmp_path / "etcd") as old:

@@ -40,6 +40,7 @@ if a value was a password or another secret, change it now"""
 _OTHER_COMMANDS = {
     "lock": f"{__package__}.kv_lock:lock",
     "render": f"{__package__}.kv_render:render",
+    "apply": f"{__package__}.kv_apply:apply",
     "export": f"{__package__}.kv_copy:export",
     "import": f"{__package__}.kv_copy:import_",
     "history": f"{__package__}.kv_history:history",

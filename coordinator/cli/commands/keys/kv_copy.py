@@ -51,13 +51,18 @@ class ImportEntry(msgspec.Struct, frozen=True):
 @click.command("export")
 @click.argument("prefix", default="")
 @options.system
-def export(prefix: str) -> int:
-    """Print keys and their values as JSON lines, which `tiercast kv import` can read.
+@printing.output_option("lines", "yaml", "json")
+def export(prefix: str, form: str = "lines") -> int:
+    """Print keys and their values as JSON lines for `kv import`, or with -o as a file for `kv apply`.
 
     If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
     revision. Keys that have a TTL or a lease are skipped, because they expire.
     """
     console = session.current()
+    if form != "lines":
+        from coordinator.cli.commands.keys import kv_apply  # noqa: PLC0415 only this form needs the YAML reader
+
+        return kv_apply.print_folder(console, prefix, form)
     wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
     count = leased = 0
     for page, _body in key_requests.pages(console.client(), wanted):

@@ -156,8 +156,12 @@ def require_published(console: session.Session, key: str, timeout_s: float = mat
     key_requests.check_published(console.client(), key, timeout_s)
 
 
-def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:
-    """Wait until the reachable servers have stored a newly written key, print the result, and return the exit code."""
+def await_delivery(
+    console: session.Session, key: str, done: kv.Done, wait_s: float, form: str, fields: dict[str, Any] | None = None
+) -> int:
+    """Wait until the reachable servers have stored a newly written key, print the result, and return the exit code.
+    `fields` are added to a structured result.
+    """
     if form == "plain":
         console.say(f"revision {done.revision}")
     try:
@@ -169,7 +173,7 @@ def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: fl
             f"the key was written at revision {done.revision}, but its delivery to the servers could not be checked"
         )
         raise
-    whole: dict[str, Any] = msgspec.structs.asdict(done) | {"delivery": state}
+    whole: dict[str, Any] = (fields or {}) | msgspec.structs.asdict(done) | {"delivery": state}
     total = state.confirmed + len(state.waiting) + len(state.offline)
     lines = [f"stored on {state.confirmed} of {wording.count(total, 'server')}"]
     if state.offline:

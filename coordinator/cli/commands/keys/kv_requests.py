@@ -1,7 +1,7 @@
 """Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
 
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -20,6 +20,22 @@ def post(console: session.Session, path: str, parameters: dict[str, Any] | None 
     body = b"" if parameters is None else msgspec.json.encode(parameters)
     ask = api_client.post(f"{key_requests.KV}/{path}", body, console.random.token(16))
     return console.client().call(ask)
+
+
+def read_usage(console: session.Session) -> apitypes_kv.Usage:
+    return console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
+
+
+def write_if_unchanged(console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]]) -> apitypes_kv.Done:
+    """Run one transaction. Each write has a key, the revision that the key must still have, and the new value or None
+    for a deletion.
+    """
+    compare = [{"key": key, "target": "mod", "number": revision} for key, revision, _value in writes]
+    success = [
+        {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
+        for key, _revision, value in writes
+    ]
+    return post(console, "txn", {"compare": compare, "success": success, "encoding": "base64"}).as_(apitypes_kv.Done)
 
 
 def watch_changes(

@@ -13,7 +13,7 @@ from coordinator.mic.kv import history
 from coordinator.mic.state import key_history, keys
 from coordinator.runtime.store import etcd
 from coordinator.store import commands
-from tests.support import builders, conditions, etcd_cluster, mic_world, people_world
+from tests.support import builders, etcd_cluster, history_world, mic_world, people_world
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import limits
@@ -22,73 +22,10 @@ pytestmark = pytest.mark.anyio
 V = base.Verb
 
 
-def document(*prefixes):
-    return msgspec.structs.replace(mic_world.basic(), schema=model.SOURCE_SCHEMA, keys=model.Keys(history=prefixes))
-
-
-class World(people_world.World):
-    def __init__(self):
-        super().__init__(document=document("flags/"))
-
-    @contextlib.asynccontextmanager
-    async def leader(self):
-        async with self.running() as (self.served, self.tree):
-            self.index = self.served.ctx.kv.history.index
-            yield
-
-    async def call(self, verb, request, code="", **how):
-        actual, answer = await self.ask(self.served, verb, request, **how)
-        assert actual == code, answer
-        return answer
-
-    async def put(self, key, value="", token=None, **fields):
-        how = {} if token is None else {"token": token}
-        return (await self.call(V.KV_PUT, kv.Put(key=key, value=value, **fields), **how))["revision"]
-
-    async def read(self, key, **fields):
-        await anyio.wait_all_tasks_blocked()
-        return msgspec.convert(await self.call(V.KV_HISTORY, kv.ReadHistory(key=key, **fields)), kv.History)
-
-    async def changes(self, key):
-        """Return the history, newest first, as the value or type of each entry with its account."""
-        entries = (await self.read(key)).entries
-        return [(entry.value if entry.type == "put" else entry.type, entry.account) for entry in entries]
-
-    async def account(self, name, *allowed):
-        await self.add(self.served, name, "operator")
-        return await self.new_token(self.served, name, scopes=allowed)
-
-    async def list_prefixes(self, *prefixes):
-        code, answer = await self.apply(self.served, document(*prefixes))
-        assert code == "", answer
-        await conditions.eventually(lambda: len(self.served.ctx.kv.history.prefixes) == len(prefixes))
-
-    async def stored(self):
-        """Return the values of all records, once nothing is left to write."""
-        await anyio.wait_all_tasks_blocked()
-        await conditions.eventually(lambda: not self.index.backlog)
-        return [item.value for item in (await self.store.scan(keys.KV_HISTORY)).items]
-
-    async def write_directly(self, *operations):
-        return (await self.store.commit(commands.Txn((), operations))).revision
-
-    @contextlib.contextmanager
-    def losing_background_writes(self):
-        """Fail the writes that the coordinator makes after a change, as if it had stopped first."""
-
-        def refuse(txn):
-            if txn.success and all(one.key.startswith(keys.KV_HISTORY) for one in txn.success):
-                raise errors.NoQuorumError("no quorum")
-
-        self.store.before = refuse
-        yield
-        self.store.before = lambda _txn: None
-
-
 @pytest.fixture
 def world(monkeypatch):
     monkeypatch.setattr(history, "GATHER_S", 0.0)
-    return World()
+    return history_world.World()
 
 
 def put(key, value="", **fields):
@@ -380,7 +317,7 @@ async def test_a_domain_cannot_leave_the_history_of_its_keys_to_a_later_domain(w
 
 
 async def test_a_purge_is_not_mistaken_for_the_repetition_of_a_deletion():
-    world = World()
+    world = history_world.World()
     async with world.leader():
         await world.put("flags/password", "secret")
         await world.call(V.KV_DELETE, kv.Delete(key="flags/password", request="same"))

@@ -330,7 +330,9 @@ async def test_one_token_is_rate_limited_before_it_uses_all_capacity(monkeypatch
         (V.KV_GET, K.Range(key="/private/term"), "not_allowed"),
         (V.KV_GET, K.Range(key="/domains/", prefix=True), "not_allowed"),
         (V.KV_TXN, K.Txn(), "usage"),
-        (V.KV_TXN, K.Txn(success=tuple(K.Operation(op="get", key=f"{n}") for n in range(200))), "too_large"),
+        (V.KV_TXN, K.Txn(success=tuple(K.Operation(op="get", key=f"{n}") for n in range(801))), "too_large"),
+        (V.KV_TXN, K.Txn(success=(K.Operation(op="get", key="k", prefix=True),) * 129), "too_large"),
+        (V.KV_TXN, K.Txn(compare=(K.Compare(key="k"),) * 401, success=(K.Operation(op="get", key="k"),)), "too_large"),
         (
             V.KV_TXN,
             K.Txn(
