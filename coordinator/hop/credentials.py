@@ -27,6 +27,7 @@ class Credentials:
         self._clock = clock
         self._roots = tuple(roots)
         self._dropped: frozenset[str] = frozenset()
+        self._by_protocol: dict[tuple[str, bool], ssl.SSLContext] = {}
         self._watching: list[Callable[[], None]] = []
         self.revoked: frozenset[names.ServerId] = frozenset()
         self.pins: dict[names.ServerId, Callable[[str], bool]] = {}
@@ -82,6 +83,7 @@ class Credentials:
         return certificates.validity(self.identity.cert_pem)[1] < self._clock.wall()
 
     def _discard_contexts(self) -> None:
+        self._by_protocol.clear()
         for attribute in ("server_context", "client"):
             self.__dict__.pop(attribute, None)
 
@@ -92,6 +94,14 @@ class Credentials:
     @functools.cached_property
     def client(self) -> ssl.SSLContext:
         return tls.client_context(self.identity, self._roots)
+
+    def context_for(self, protocol: str, *, server_side: bool) -> ssl.SSLContext:
+        """Return a context like `server_context` or `client` that negotiates `protocol` in ALPN."""
+        if (protocol, server_side) not in self._by_protocol:
+            context = (tls.server_context if server_side else tls.client_context)(self.identity, self._roots)
+            context.set_alpn_protocols([protocol])
+            self._by_protocol[protocol, server_side] = context
+        return self._by_protocol[protocol, server_side]
 
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
         """Return the identity of the peer of a TLS connection. Raises `IdentityError` if the peer's certificate

@@ -63,6 +63,15 @@ class ClientCertificateChecker:
         self._check_server(identity)
         return ""
 
+    def server_name(self, pem: bytes) -> str:
+        """Return the name of the server that owns a certificate, or an empty string for a program's certificate. Raises
+        the same errors as `token_id`.
+        """
+        if isinstance(identity := self._read(pem), peers.TokenCertIdentity):
+            return ""
+        self._check_server(identity)
+        return self._at.state.content.admissions[identity.server_id].content.name
+
     def _read(self, pem: bytes) -> peers.PeerIdentity | peers.TokenCertIdentity:
         if pem not in self._parsed:
             if len(self._parsed) >= PARSED:

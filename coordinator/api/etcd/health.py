@@ -16,6 +16,7 @@ from coordinator.api.etcd import grpc_server, refusals
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 POLL_S: Final = 2.0
 _PATH: Final = "/grpc.health.v1.Health"
+CHECK: Final = f"{_PATH}/Check"
 
 
 def health_service_methods(is_serving: Callable[[Any], Awaitable[bool]]) -> dict[str, grpc_server.Method]:
@@ -43,6 +44,6 @@ def health_service_methods(is_serving: Callable[[Any], Awaitable[bool]]) -> dict
 
     parse = wrappers_pb2.StringValue.FromString
     return {
-        f"{_PATH}/Check": grpc_server.Method(parse, check, None),
+        CHECK: grpc_server.Method(parse, check, None),
         f"{_PATH}/Watch": grpc_server.Method(parse, watch, None, is_stream=True),
     }

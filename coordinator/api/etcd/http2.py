@@ -145,6 +145,8 @@ class Connection:
         """The frames that are sent next, ahead of the data that waits in the streams."""
         self.is_established = False
         """Whether the client has sent the connection preface, including its settings."""
+        self.is_peer_leaving = False
+        """Whether the peer has sent GOAWAY."""
         self.sent_bytes = self.received_bytes = 0
         """The sizes of all response data and of all request data so far."""
         self._events = events
@@ -367,7 +369,9 @@ class Connection:
         block = self._decoder.decode(payload)  # even for a closed stream, because it updates the table
         if block is None:
             raise ViolationError(Code.COMPRESSION_ERROR)
-        is_last = bool(flags & END_STREAM)
+        self._on_header_block(number, block, is_last=bool(flags & END_STREAM))
+
+    def _on_header_block(self, number: int, block: http2_headers.HeaderBlock, *, is_last: bool) -> None:
         if number > self._last_stream:
             self._open(number, block, is_last=is_last)
         elif (stream := self._streams.get(number)) is None:
@@ -440,6 +444,7 @@ class Connection:
     def _on_go_away(self, _flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
         _require(len(payload) >= _GOAWAY_BYTES, Code.FRAME_SIZE_ERROR)
+        self.is_peer_leaving = True
 
     def _on_window_update(self, _flags: int, number: int, payload: bytes) -> None:
         if len(payload) != _NUMBER.size:

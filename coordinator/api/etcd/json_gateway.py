@@ -140,7 +140,7 @@ class _GrpcContextAdapter:
 class Gateway:
     """Serves etcd's JSON API by passing each HTTP request to the corresponding gRPC handler."""
 
-    def __init__(self, served: service.Service, rows: tuple[service.MethodSpec, ...]) -> None:
+    def __init__(self, served: service.Dispatcher, rows: tuple[service.MethodSpec, ...]) -> None:
         """Create the gateway. `rows` is the table of supported etcd methods."""
         self._served = served
         self._rows = {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows}

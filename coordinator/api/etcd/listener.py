@@ -15,6 +15,7 @@ from aiohttp import web
 from coordinator.api.etcd import (
     about,
     client_hello,
+    forwarded_calls,
     grpc_server,
     http2,
     http2_server,
@@ -97,15 +98,18 @@ class _HttpVersionSwitch:
     it. The TLS contexts are rebuilt only when the certificate, the key or the trusted CAs change.
     """
 
-    def __init__(self, server: http2_server.Server, given: Callable[[], Tls], *, certificates: bool) -> None:
-        self._server = server
+    def __init__(self, port: "Port", given: Callable[[], Tls], *, certificates: bool) -> None:
+        self._server, self._divert = port.http2, port.divert
         self._given = given
         self._certificates = certificates
         self._last: dict[str, tuple[Tls, ssl.SSLContext]] = {}
 
     async def serve_other(self, connected: socket.socket, client_connection: connections.ClientConnection) -> bool:
         size = client_hello.first_record_size(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
-        if not size or b"h2" not in client_hello.alpn_protocols(await tcp.peek(connected, size)):
+        protocols = client_hello.alpn_protocols(await tcp.peek(connected, size)) if size else ()
+        if await self._divert(connected, client_connection, protocols):
+            return True
+        if b"h2" not in protocols:
             return False
         await self._server.serve(connected, self.context("h2"), client_connection)
         return True
@@ -135,13 +139,23 @@ class Port:
         """Create the port inside the running event loop. `methods` is indexed by paths such as
         `/etcdserverpb.KV/Put`. If `certificates` is false, a client needs no client certificate.
         """
-        self._methods = {path.encode(): method for path, method in methods.items()}
-        self._serve_http = serve_http
+        self.install(methods, serve_http)
         self._certificates = certificates
         self.http2 = http2_server.Server(
             self._begin, connections.ClientConnections(descriptors.raise_limit(limits.KV_ETCD_CONNECTIONS))
         )
         self._http: web.AppRunner | None = None
+
+    def install(self, methods: Mapping[str, grpc_server.Method], serve_http: http_calls.Serve) -> None:
+        """Set the handlers for all further calls, also on the open connections."""
+        self._methods = {path.encode(): method for path, method in methods.items()}
+        self._serve_http = serve_http
+
+    async def divert(
+        self, _connected: socket.socket, _client: connections.ClientConnection, _protocols: tuple[bytes, ...], /
+    ) -> bool:
+        """Let a subclass take a new connection before its TLS handshake. Return True once that connection has ended."""
+        return False
 
     def _begin(self, connection: http2_server.Connection, stream: http2.Stream) -> http2_server.Exchange:
         if grpc_server.is_grpc(stream.headers.get(b"content-type", b"")):
@@ -152,8 +166,8 @@ class Port:
         """Start listening, and return the port number. The callback `given` supplies the current TLS settings for
         each new connection. Raises `InUseError` if the port cannot be opened.
         """
-        switch = _HttpVersionSwitch(self.http2, given, certificates=self._certificates)
-        app = http_calls.application(self._serve_http, self.http2)
+        switch = _HttpVersionSwitch(self, given, certificates=self._certificates)
+        app = http_calls.application(lambda call: self._serve_http(call), self.http2)  # noqa: PLW0108 see `install`
         try:
             self._http = await http_server.serve(app, address, port, None, switch)
         except OSError as problem:
@@ -178,13 +192,29 @@ class Port:
 class Listener(Port):
     """The etcd port of the active coordinator. If `certificates` is false, a client needs only a token."""
 
-    def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
-        methods = self._service = service.Service(served, certificates=certificates)
-        gateway = json_gateway.Gateway(methods, ROWS)
+    def __init__(self, served: mic_service.Mic | None, *, certificates: bool = True) -> None:
+        """Create the port. If `served` is None, the port has no methods until `install` or `lead` is called."""
+        super().__init__({}, json_gateway.reject_non_grpc_request, certificates=certificates)
+        self._service: service.Service | None = None
+        self._forwarded: forwarded_calls.Receiver | None = None
+        if served is not None:
+            self.lead(served)
+
+    def lead(self, served: mic_service.Mic) -> service.Service:
+        """Serve all further calls with the active coordinator `served`, and return the service that does so."""
+        methods = self._service = service.Service(served, certificates=self._certificates)
         grpc_methods = shortcut.add_shortcuts(methods, methods.grpc_methods(ROWS))
-        super().__init__(grpc_methods, gateway.serve, certificates=certificates)
+        self.install(grpc_methods, json_gateway.Gateway(methods, ROWS).serve)
+        self._forwarded = forwarded_calls.Receiver(served.ctx, grpc_methods)
         served.ctx.component(limit_usage.Ports).meters[limit_usage.ETCD_PORT] = self.measure
+        return methods
+
+    def _begin(self, connection: http2_server.Connection, stream: http2.Stream) -> http2_server.Exchange:
+        if forwarded_calls.CLIENT in stream.headers and self._forwarded is not None:
+            return self._forwarded.begin(connection, stream)
+        return super()._begin(connection, stream)
 
     async def close(self) -> None:
-        self._service.close()
+        if self._service is not None:
+            self._service.close()
         await super().close()

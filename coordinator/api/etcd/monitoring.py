@@ -14,42 +14,43 @@ from tiercast.api import base
 JSON: Final = "application/json"
 _OK: Final = "text/plain; charset=utf-8", b"ok\n"
 
-Answer = Callable[[service.Service, Any], Awaitable[tuple[str, bytes]]]
+Answer = Callable[[service.Dispatcher, Any], Awaitable[tuple[str, bytes]]]
 """A handler that takes the service and the request's context, and returns a media type and a body."""
 
 
-async def version(_served: service.Service, _call: Any) -> tuple[str, bytes]:
+async def version(_served: service.Dispatcher, _call: Any) -> tuple[str, bytes]:
     """Serve `/version`, which reports the etcd API version. Clients use the version to choose a path prefix such as
     `/v3`.
     """
     return JSON, msgspec.json.encode({"etcdserver": about.VERSION, "etcdcluster": about.CLUSTER_VERSION})
 
 
-async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
+async def health(served: service.Dispatcher, call: Any) -> tuple[str, bytes]:
     """Report whether the store is available. No token is required."""
     if not await served.is_serving(call):
         await call.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
     return JSON, b'{"health":"true"}'
 
 
-async def livez(_served: service.Service, _call: Any) -> tuple[str, bytes]:
+async def livez(_served: service.Dispatcher, _call: Any) -> tuple[str, bytes]:
     """Report that the process responds. A restart would not help a member without a quorum, so it is alive too."""
     return _OK
 
 
-async def readyz(served: service.Service, call: Any) -> tuple[str, bytes]:
+async def readyz(served: service.Dispatcher, call: Any) -> tuple[str, bytes]:
     """Like `health`, in the format of etcd 3.5."""
     await health(served, call)
     return _OK
 
 
-async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
+async def metrics(served: service.Dispatcher, call: Any) -> tuple[str, bytes]:
     """Serve `/metrics`, which reports the store's status under etcd's metric names. The caller needs the same
     permission as for etcd's `Status` request.
     """
     row = service.MethodSpec(
-        "", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE, about.status
-    )
+        "etcdserverpb.Maintenance", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE,
+        about.status,
+    )  # fmt: skip
     status = await served.handler_for(row)(rpc_pb2.StatusRequest(), call)
     registry = prometheus_client.CollectorRegistry()
     for name, text, value in (

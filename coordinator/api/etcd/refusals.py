@@ -20,6 +20,12 @@ class EtcdError(errors.UsageError):
     status = _CODE.INVALID_ARGUMENT
 
 
+class LeaderLostError(EtcdError):
+    """A standby has no answer for its client, because the active coordinator has failed or is stepping down."""
+
+    status = _CODE.UNAVAILABLE
+
+
 def etcd_error(status: grpc.StatusCode, message: str) -> EtcdError:
     """Create an error with this gRPC status and message, for the caller to raise. etcd clients identify errors by
     these two values.
@@ -53,6 +59,11 @@ FUTURE: Final = "etcdserver: mvcc: required revision is a future revision"
 NO_LEASE: Final = "etcdserver: requested lease not found"
 USER_EMPTY: Final = "etcdserver: user name is empty"
 LOGIN_FAILED: Final = "etcdserver: authentication failed, invalid user ID or password"
+NO_LEADER: Final = "etcdserver: no leader"
+LEADER_CHANGED: Final = "etcdserver: leader changed"
+LEADER_FAILURES: Final = frozenset({NO_LEADER, LEADER_CHANGED})
+LEADER_LOST: Final = "etcdserver: request timed out, possibly due to previous leader failure"
+NOT_COORDINATOR: Final = "tiercast: only a coordinator may forward the identity of a client"
 
 _BY_CODE: Final = {
     "unauthenticated": (_CODE.UNAUTHENTICATED, "etcdserver: invalid auth token"),
@@ -60,9 +71,9 @@ _BY_CODE: Final = {
     "too_large": (_CODE.INVALID_ARGUMENT, ""),
     "no_space": (_CODE.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
     "busy": (_CODE.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
-    "no_quorum": (_CODE.UNAVAILABLE, "etcdserver: no leader"),
-    "no_coordinator": (_CODE.UNAVAILABLE, "etcdserver: leader changed"),
-    "needs_recovery": (_CODE.UNAVAILABLE, "etcdserver: no leader"),
+    "no_quorum": (_CODE.UNAVAILABLE, NO_LEADER),
+    "no_coordinator": (_CODE.UNAVAILABLE, LEADER_CHANGED),
+    "needs_recovery": (_CODE.UNAVAILABLE, NO_LEADER),
     "unknown_outcome": (_CODE.UNAVAILABLE, "etcdserver: request timed out"),
     "timed_out": (_CODE.UNAVAILABLE, "etcdserver: request timed out"),
     "conflict": (_CODE.ABORTED, ""),

@@ -4,6 +4,7 @@ A method that is not in the table is reported as unimplemented. A handler starts
 authenticated and authorized.
 """
 
+import abc
 import contextlib
 import functools
 import hashlib
@@ -82,6 +83,10 @@ class MethodSpec(msgspec.Struct, frozen=True):
     waits: bool = False
     """Whether `unary` can wait for any length of time. Such a call is counted and rechecked like a stream."""
 
+    @property
+    def path(self) -> str:
+        return f"/{self.service}/{self.method}"
+
     def only_reads(self, request: Any) -> bool:
         """Return whether the request reads keys or leases and changes nothing."""
         if self.method == "Txn":
@@ -89,7 +94,55 @@ class MethodSpec(msgspec.Struct, frozen=True):
         return self.verb in {base.Verb.KV_GET, base.Verb.KV_LEASES}
 
 
-class Service:
+class Dispatcher(abc.ABC):
+    """Provides the handlers of a coordinator's etcd port, for both gRPC and JSON."""
+
+    @abc.abstractmethod
+    def handler_for(self, row: MethodSpec) -> Callable[[Any, Any], Awaitable[Any]]:
+        """Return the gRPC handler for the etcd method that `row` describes. The handler takes two arguments: the
+        request (or a stream of requests), and the gRPC context.
+        """
+
+    @abc.abstractmethod
+    async def check(self, row: MethodSpec, context: Any) -> None:
+        """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
+
+    @abc.abstractmethod
+    async def is_serving(self, context: Any) -> bool:
+        """Return whether the store is available. The caller needs a valid certificate, but no token."""
+
+    def grpc_methods(self, rows: tuple[MethodSpec, ...]) -> dict[str, grpc_server.Method]:
+        """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
+        that names the equivalent Tiercast command.
+        """
+        methods = {
+            row.path: grpc_server.Method(
+                row.takes.FromString,
+                self.handler_for(row),
+                self.authorizer(row),
+                is_stream=row.stream is not None,
+                only_reads=row.only_reads,
+            )
+            for row in rows
+        }
+        for name, commands in not_served.COMMANDS.items():
+            for method, command in commands.items():
+                methods[f"/{name}/{method}"] = self._unsupported_method(method, command)
+        return methods | health.health_service_methods(self.is_serving)
+
+    def authorizer(self, row: MethodSpec) -> http2_server.Authorize | None:
+        """Return the function that checks the permission for a method, or None if the method needs no token."""
+        return None if row.method == AUTHENTICATE else functools.partial(self.check, row)
+
+    def _unsupported_method(self, method: str, command: str) -> grpc_server.Method:
+        async def refuse(context: Any) -> None:
+            await self.is_serving(context)  # checks the certificate
+            raise refusals.unsupported_error(method, command)
+
+        return grpc_server.Method(bytes, lambda _request, context: refuse(context), refuse)
+
+
+class Service(Dispatcher):
     """Wraps each method of the etcd API in a gRPC handler that authenticates and authorizes the caller."""
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
@@ -106,27 +159,7 @@ class Service:
         """End the calls that are waiting, with an error that tells their clients to try again."""
         self._closing.set()
 
-    def grpc_methods(self, rows: tuple[MethodSpec, ...]) -> dict[str, grpc_server.Method]:
-        """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
-        that names the equivalent Tiercast command.
-        """
-        methods = {
-            f"/{row.service}/{row.method}": grpc_server.Method(
-                row.takes.FromString,
-                self.handler_for(row),
-                self.authorizer(row),
-                is_stream=row.stream is not None,
-                only_reads=row.only_reads,
-            )
-            for row in rows
-        }
-        for name, commands in not_served.COMMANDS.items():
-            for method, command in commands.items():
-                methods[f"/{name}/{method}"] = self._unsupported_method(method, command)
-        return methods | health.health_service_methods(self.is_serving)
-
     async def is_serving(self, context: Any) -> bool:
-        """Return whether the store is available. The caller needs a valid certificate, but no token."""
         await self.certificates.token_id(context)
         try:
             await self.ctx.store.status()
@@ -134,36 +167,21 @@ class Service:
             return False
         return True
 
-    def authorizer(self, row: MethodSpec) -> http2_server.Authorize | None:
-        """Return the function that checks the permission for a method, or None if the method needs no token."""
-        return None if row.method == AUTHENTICATE else functools.partial(self.check, row)
-
     @property
     def ctx(self) -> request_context.RequestContext:
         return self._mic.ctx
 
     def handler_for(self, row: MethodSpec) -> Callable[[Any, Any], Awaitable[Any]]:
-        """Return the gRPC handler for the etcd method that `row` describes. The handler takes two arguments: the
-        request (or a stream of requests), and the gRPC context.
-        """
         if row.stream is not None:
             return self._streaming_handler(row, row.stream)
         assert row.unary is not None, "a row is one or the other"
         return (self._waiting_handler if row.waits else self._unary_handler)(row, row.unary)
 
     async def check(self, row: MethodSpec, context: Any) -> None:
-        """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
         try:
             await self._run_authorized(row, context, _return_context_and_caller)
         except errors.TiercastError as error:
             await context.abort(*refusals.status_and_message(error))
-
-    def _unsupported_method(self, method: str, command: str) -> grpc_server.Method:
-        async def refuse(context: Any) -> None:
-            await self.certificates.token_id(context)
-            raise refusals.unsupported_error(method, command)
-
-        return grpc_server.Method(bytes, lambda _request, context: refuse(context), refuse)
 
     def _unary_handler(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:

@@ -184,6 +184,12 @@ class ClientConnections:
                 for client in closing:
                     await client.lost.wait()
 
+    def abort_established(self) -> None:
+        """Close every HTTP/1.1 connection that has completed its handshake."""
+        for client in tuple(self._all.values()):
+            if client.connected:
+                client.give_way()
+
     def mark_request_seen(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""
         if (client := self._all.get(protocol)) is not None:

@@ -1,5 +1,5 @@
-"""Serves the etcd API on the active coordinator if its role sets `etcd_port`, and keeps the port of the leader or of a
-standby in line with the role's parameters.
+"""Serves the etcd API on a coordinator if its role sets `etcd_port`, and keeps the port in line with the role's
+parameters. A standby that becomes the leader keeps its port and its clients. A leader that steps down closes its port.
 
 An error, such as a missing package extra or a port that is in use, never prevents the coordinator from becoming
 active. The role is degraded until the port is open.
@@ -9,20 +9,27 @@ import contextlib
 import functools
 import importlib
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import role
 from coordinator.config import core_params
 from coordinator.host import logs, machine_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import limit_usage
+from coordinator.propagation import site_reader
+from coordinator.runtime import server_state
 from coordinator.runtime.roles import etcd_relay
+from coordinator.store import port as store_port
 from coordinator.trust import authority, certificates
 from tiercast import errors
 from tiercast.common import redaction
+
+if TYPE_CHECKING:
+    from coordinator.api.etcd import listener, member_port
 
 RENEWED_S = 30 * 86400.0  # of a certificate that is valid for a year
 _LOG = logs.Log("etcd_api")
@@ -39,6 +46,14 @@ class Port(Closable, Protocol):
 
     problem: role.Report | None
     """Why the port is closed, or None while it serves."""
+
+
+class Member(msgspec.Struct, frozen=True):
+    """What the etcd port needs from a coordinator, whether or not it is the leader."""
+
+    local_state: server_state.ServerState
+    store: store_port.Store
+    authority_keys: Callable[[], authority.Authority]
 
 
 Opener = Callable[[core_params.MicParams], Awaitable[Port | None]]
@@ -67,6 +82,15 @@ class ConfiguredPort:
             self._opener = opener
             await self._reopen()
 
+    async def lead(self, served: service.Mic, opener: Opener) -> None:
+        """Like `serve`, for a coordinator that has become the leader. A standby's port stays open if it can."""
+        async with self._lock:
+            self._opener = opener
+            if isinstance(self._port, _MemberPort) and not served.recovery:
+                self._port.lead(served)
+            else:
+                await self._reopen()
+
     async def apply(self, params: core_params.MicParams) -> None:
         """Reopen the port with new parameters. No connection that was accepted under the old ones stays open."""
         await anyio.to_thread.run_sync(import_in_advance, params)
@@ -91,19 +115,52 @@ class _Unavailable:
         """Do nothing, because nothing is open."""
 
 
-class _LeaderPort:
-    """The leader's port. `listen` opens the port of `server`, or raises `InUseError`."""
+class _MemberPort:
+    """The port of a standby or of the leader, with its certificate."""
 
-    def __init__(self, server: Closable, listen: Callable[[], Awaitable[object]], context: role.Context) -> None:
+    def __init__(self, server: "member_port.Port", number: int, context: role.Context, member: Member) -> None:
         self.problem: role.Report | None = None
-        self._server, self._listen, self._context = server, listen, context
+        self._server, self._number, self._context, self._member = server, number, context, member
+        self._served: service.Mic | None = None
+        self._issued: tuple[object, float, bytes, bytes] | None = None
         self._is_closed = False
         self._lock = anyio.Lock(fast_acquire=True)
+
+    def lead(self, served: service.Mic) -> None:
+        from coordinator.api.etcd import forwarded_writes  # noqa: PLC0415 gRPC is an extra, and 11 MiB
+
+        served.write_keys = served.write_keys or functools.partial(
+            forwarded_writes.execute_write, served, forwarded_writes.UnsentResponseParts()
+        )
+        self._served = served
+        self._server.lead(served)
+
+    def _current_tls(self) -> "listener.Tls":
+        """Return the TLS settings of the etcd port: the trusted CAs, and the port's certificate and key. The
+        certificate is issued by the newest CA, and is valid for the addresses of all coordinators.
+        """
+        from coordinator.api.etcd import listener  # noqa: PLC0415 as above
+
+        context, wall = self._context, self._context.clock.wall()
+        if self._served is None:
+            keys, roots, body = self._member.authority_keys(), self._member.local_state.own.roots, context.view().body
+            members = etcd_relay.etcd_endpoints(site_reader.read(body, site_reader.NO_SERVER)) if body else {}
+        else:
+            keys, state = self._served.ctx.deps.authority, self._served.ctx.state
+            roots, members = state.content.trust.content.roots, etcd_relay.etcd_endpoints(state.expanded)
+        addresses = sorted({*machine_addresses.reaching(context.address), *(one.host for one in members.values())})
+        names = sorted({context.server, "localhost", *members})
+        subject = keys.number, addresses, names
+        if self._issued is None or self._issued[0] != subject or wall - self._issued[1] > RENEWED_S:
+            key = certificates.new_key()
+            cert = authority.issue_https(keys, certificates.public_pem(key), addresses, names, wall)
+            self._issued = subject, wall, cert, key
+        return listener.Tls(*self._issued[2:], b"".join(roots))
 
     async def try_to_open(self) -> None:
         earlier = self.problem
         try:
-            await self._listen()
+            await self._server.listen(self._context.address, self._number, self._current_tls)
             self.problem = None
         except errors.InUseError as error:
             self.problem = role.Report(role.Health.DEGRADED, "port_taken", error.message)
@@ -134,51 +191,58 @@ def import_in_advance(params: core_params.MicParams) -> None:
     if params.etcd_port is not None:
         with contextlib.suppress(ImportError):
             importlib.import_module("coordinator.api.etcd.forwarded_writes")
+            importlib.import_module("coordinator.api.etcd.member_port")
 
 
-async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Port | None:
-    """Start the etcd API listener. Return None if it is not configured, or if the store needs recovery.
+async def listen(
+    served: service.Mic | None, context: role.Context, params: core_params.MicParams, member: Member | None = None
+) -> Port | None:
+    """Open the etcd port of the active coordinator `served`, or of a standby if that is None. Return None if the port
+    is not configured, or if the store needs recovery.
 
-    The listener picks up rotated CAs and keys without a restart.
+    The port picks up rotated CAs and keys without a restart.
     """
-    if params.etcd_port is None or served.recovery:
-        served.write_keys = None
-        served.ctx.component(limit_usage.Ports).meters.pop(limit_usage.ETCD_PORT, None)
+    if params.etcd_port is None or (served is not None and served.recovery):
+        if served is not None:
+            served.write_keys = None
+            served.ctx.component(limit_usage.Ports).meters.pop(limit_usage.ETCD_PORT, None)
         return None
+    if member is None:
+        assert served is not None
+        member = Member(server_state.load_for_role(context), served.ctx.store, lambda: served.ctx.deps.authority)
+    identity, local_address = member.local_state.identity, member.local_state.driver_env(context).local_address
+    locator = etcd_relay.LeaderLocator(member.store, identity.cluster, identity.server_id)
+    proxy = etcd_relay.LeaderProxy(locator.find, local_address, locator.wait)
     try:
-        from coordinator.api.etcd import forwarded_writes, listener  # noqa: PLC0415 gRPC is an extra, and 11 MiB
+        from coordinator.api.etcd import forwarded_writes, leader_route, member_port  # noqa: F401, PLC0415 an extra
     except ImportError as missing:
+        if served is None:
+            proxy.on_changed = context.changed
+            context.background(functools.partial(proxy.run, context.address, params.etcd_port))
+            return proxy
         _LOG.error(
             "cannot serve the etcd API because its dependencies are not installed",
             reason=redaction.reason(missing),
             hint="install tiercast[etcd-api]",
         )
         return _Unavailable()
-    served.write_keys = served.write_keys or functools.partial(
-        forwarded_writes.execute_write, served, forwarded_writes.UnsentResponseParts()
-    )
-    issued: list[tuple[object, float, bytes, bytes]] = []
-
-    def shown() -> listener.Tls:
-        """Return the TLS settings of the etcd port: the trusted CAs, and the port's certificate and key. The
-        certificate is issued by the newest CA, and is valid for the addresses of all coordinators.
-        """
-        authority_keys, wall = served.ctx.deps.authority, context.clock.wall()
-        members = etcd_relay.etcd_endpoints(served.ctx.state.expanded)
-        addresses = sorted({*machine_addresses.reaching(context.address), *(one.host for one in members.values())})
-        names = sorted({context.server, "localhost", *members})
-        if not issued or issued[0][0] != (authority_keys.number, addresses, names) or wall - issued[0][1] > RENEWED_S:
-            key = certificates.new_key()
-            cert = authority.issue_https(authority_keys, certificates.public_pem(key), addresses, names, wall)
-            issued[:] = [((authority_keys.number, addresses, names), wall, cert, key)]
-        _, _, cert, key = issued[0]
-        return listener.Tls(cert, key, b"".join(served.ctx.state.content.trust.content.roots))
-
-    etcd_server = listener.Listener(served, certificates=params.etcd_certificates)
-    port = _LeaderPort(
-        etcd_server, functools.partial(etcd_server.listen, context.address, params.etcd_port, shown), context
-    )
+    peering = leader_route.Peering(member.local_state.own, locator, local_address)
+    server = member_port.Port(peering, proxy.pass_through, certificates=params.etcd_certificates)
+    port = _MemberPort(server, params.etcd_port, context, member)
+    if served is None:
+        context.background(functools.partial(_follow_leader, server, proxy))
+    else:
+        port.lead(served)
     await port.try_to_open()
     if port.problem is not None:
         context.background(port.keep_trying)
     return port
+
+
+async def _follow_leader(server: "member_port.Port", proxy: etcd_relay.LeaderProxy) -> None:
+    """Follow the active coordinator until a standby's port closes or becomes the leader's."""
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(proxy.drop_stale_connections)
+        await server.route.follow()
+        tasks.cancel_scope.cancel()
+    proxy.close_connections()

@@ -1,8 +1,8 @@
 """Forwards connections from the `etcd_port` of a standby coordinator to the leader, byte for byte.
 
-A standby needs this proxy because etcd clients spread their requests over all members. They treat a member as
-broken if it does not respond. TLS and tokens are handled between the client and the leader, so the proxy decrypts
-nothing.
+A standby uses this proxy only if it cannot forward single calls (`api.etcd.member_port`), because it lacks the
+package extra or the leader runs an older release. TLS and tokens are handled between the client and the leader, so
+the proxy decrypts nothing.
 
 A client never waits indefinitely:
 
@@ -55,6 +55,11 @@ class LeaderLocator:
     def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:
         self._store, self._cluster, self._own = store, cluster, own
         self._known: tuple[names.ServerId, int, endpoints.Endpoint | None] | None = None
+
+    @property
+    def server(self) -> names.ServerId | None:
+        """The server of the endpoint that `find` has returned last."""
+        return None if self._known is None else self._known[0]
 
     async def find(self) -> endpoints.Endpoint | None:
         """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError` if the
@@ -134,7 +139,7 @@ class LeaderProxy:
             async with listener, anyio.create_task_group() as tasks:
                 self.problem = None
                 self.on_changed()
-                tasks.start_soon(self._drop_stale_leader_connections)
+                tasks.start_soon(self.drop_stale_connections)
                 await listener.serve(self._handle_client, connections)
         except* OSError as problems:
             reason = redaction.reason(problems.exceptions[0])
@@ -152,7 +157,7 @@ class LeaderProxy:
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
 
-    async def _drop_stale_leader_connections(self) -> None:
+    async def drop_stale_connections(self) -> None:
         """Keep checking which coordinator is the leader, and close every forwarded connection that leads to a
         different coordinator.
         """
@@ -165,6 +170,13 @@ class LeaderProxy:
             except errors.TiercastError:
                 leader = None  # without a quorum, this member cannot know that its leader is still alive
             _close_connections(forwarded, except_to=leader)
+
+    async def pass_through(self, connected: socket.socket) -> None:
+        """Forward a connection that another listener has accepted, until it ends. That listener closes the socket."""
+        await self._handle_client(await anyio.abc.SocketStream.from_socket(connected.dup()))
+
+    def close_connections(self) -> None:
+        _close_connections(self._forwarded, except_to=None)
 
     async def _handle_client(self, client: anyio.abc.SocketStream) -> None:
         async with client:

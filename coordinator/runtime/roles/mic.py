@@ -49,7 +49,6 @@ from coordinator.runtime.roles import (
     artifact_services,
     direct_listener,
     etcd_listener,
-    etcd_relay,
     mic_addresses,
     store_move,
 )
@@ -343,7 +342,7 @@ class MicRole:
                 self._direct = handlers[direct_server.SERVICE] = self._reads.server
             await self._listen(standby_driver, _reject_join, handlers)
             standby_driver.start()
-            await self._etcd.serve(functools.partial(self._start_etcd_proxy, store))
+            await self._etcd.serve(self._etcd_opener(store, None))
 
     async def _check_eligibility(self, store: engine.MicStore) -> role.Report | None:
         """Check whether this coordinator can become the leader now. Return None if it can, and otherwise a health
@@ -410,21 +409,10 @@ class MicRole:
             move_driver.start()
             self._passing = distributor
 
-    async def _start_etcd_proxy(
-        self, store: engine.MicStore, params: core_params.MicParams
-    ) -> etcd_listener.Port | None:
-        """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
-        if params.etcd_port is None:
-            return None
-        identity = self._local_state.identity
-        active = etcd_relay.LeaderLocator(store, identity.cluster, identity.server_id)
-        proxy = etcd_relay.LeaderProxy(
-            active.find, self._local_state.driver_env(self._context).local_address, active.wait
-        )
-        proxy.on_changed = self._context.changed
-        endpoint = self._context.address, params.etcd_port
-        self._context.background(functools.partial(proxy.run, *endpoint))
-        return proxy
+    def _etcd_opener(self, store: engine.MicStore, served: service.Mic | None) -> etcd_listener.Opener:
+        """Return the function that opens the etcd port of the leader `served`, or of a standby if that is None."""
+        member = etcd_listener.Member(self._local_state, store, lambda: self._authority)
+        return functools.partial(etcd_listener.listen, served, self._context, member=member)
 
     async def _check_current_leader(self, store: engine.MicStore) -> role.Report | None:
         """Check who is the leader. Return a health report that explains why this coordinator cannot become the
@@ -501,7 +489,7 @@ class MicRole:
         await catalogue.load_records(served.ctx, self._artifacts.artifact_cache)
         backups = pathlib.Path(context.server_directory, export.DIRECTORY)
         await export.enable_backups(served.ctx, export.Source(local_state.root, backups, store.snapshot))
-        await self._stop_listening("this coordinator is becoming the leader")
+        await self._stop_listening("this coordinator is becoming the leader", keeps_etcd_port=True)
         self._move.copies.active = True
         self._move.copies.rejoin = functools.partial(member_details.describe, served.ctx, local_state.root)
         leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
@@ -513,7 +501,7 @@ class MicRole:
         of_leader: _Handlers = {streams.KEYS: key_publisher.service, streams.OUTBOX: outboxes}
         self._direct = of_leader[direct_server.SERVICE] = direct_listener.create(served, context, self._params.port)
         await self._listen(leader_driver, served.handle_request, of_leader)
-        await self._etcd.serve(functools.partial(etcd_listener.listen, served, context))
+        await self._etcd.lead(served, self._etcd_opener(store, served))
         self._running = _LeaderServices(served, leader_driver, key_publisher, outboxes)
         self._move.mark_complete()
         served.attach(leader_driver.act)
@@ -601,11 +589,12 @@ class MicRole:
             )
         return self._running.mic.ctx
 
-    async def _stop_listening(self, reason: str) -> None:
+    async def _stop_listening(self, reason: str, *, keeps_etcd_port: bool = False) -> None:
         direct, self._direct, self._reads = self._direct, None, None
         if direct is not None:
             await direct.close()
-        await self._etcd.serve(None)
+        if not keeps_etcd_port:
+            await self._etcd.serve(None)
         self._move.copies.active, self._passing = False, None
         self._move.copies.disconnect_all()
         if self._artifacts is not None:
