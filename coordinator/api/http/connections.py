@@ -64,7 +64,7 @@ class ClientConnection(asyncio.Protocol):
         """Whether the TLS handshake is complete."""
         return self._transport is not None
 
-    def give_way(self) -> None:
+    def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
         else:
@@ -188,7 +188,7 @@ class ClientConnections:
         """Close every HTTP/1.1 connection that has completed its handshake."""
         for client in tuple(self._all.values()):
             if client.connected:
-                client.give_way()
+                client.abort()
 
     def mark_request_seen(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""
@@ -198,7 +198,7 @@ class ClientConnections:
     def _evict(self, client: ClientConnection) -> None:
         self._log_limit_reached(client.source)
         self._forget(client)
-        client.give_way()
+        client.abort()
 
     def _log_limit_reached(self, source: str) -> None:
         """Log a warning that the connection limit was reached. The warning is not repeated until the number of
@@ -293,7 +293,7 @@ class _Acceptor:
         self._accepts.close()
         for client in self._tasks.values():
             if not client.connected:
-                client.give_way()
+                client.abort()
         self._listener.close()
 
     def _accept(self, connected: socket.socket, address: str) -> None:
@@ -348,4 +348,4 @@ async def _reject_plain_http(connected: socket.socket) -> None:
 
 def _close_if_no_request(client: ClientConnection) -> None:
     if not client.begun:
-        client.give_way()
+        client.abort()
