@@ -3,7 +3,12 @@ ARG BASE=python:3.13-slim
 FROM ${BASE}
 
 COPY . /src
-RUN python3 -m pip install --no-cache-dir --constraint /src/requirements.lock "/src[etcd-api,speed]"
+# Git may have checked the entry point out with Windows line endings. A new volume gets the mode of its mount point, and
+# a user without an entry in /etc/passwd has the group 0.
+RUN python3 -m pip install --no-cache-dir --constraint /src/requirements.lock "/src[etcd-api,speed]" \
+    && sed -i 's/\r$//' /src/distribution/entrypoint.sh \
+    && chmod -R a+rX /src \
+    && mkdir -p /var/lib && mkdir -m 1775 /var/lib/tiercast /credentials
 
 ENV TIERCAST_CONTEXT_FILE=/var/lib/tiercast/contexts.yaml
 VOLUME /var/lib/tiercast

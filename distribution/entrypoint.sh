@@ -7,6 +7,14 @@ directory=${TIERCAST_DIR:-/var/lib/tiercast}
 name=${TIERCAST_NAME:-tiercast}
 app=${TIERCAST_APP_DIR:-}
 
+# A read-only root has no usable /tmp, unless one is mounted.
+[ -w "${TMPDIR:-/tmp}" ] || export TMPDIR=/dev/shm
+
+# Kubernetes opens every file of a volume to the pod's `fsGroup` at each mount. A closed folder hides its content.
+make_files_private() {
+    find "$@" -mindepth 1 -maxdepth 1 -user "$(id -u)" ! -type l -perm -060 -exec chmod g-rwx {} +
+}
+
 create_system() {
     # The data directory must be empty, so the contexts file moves there afterwards.
     contexts=$(mktemp -d)/contexts.yaml
@@ -55,6 +63,7 @@ keep_credentials() {
 }
 
 if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
+    make_files_private "$directory" ${app:+"$app"} || true  # the server reports a missing directory itself
     [ -d "$directory/identity" ] || create_system
     if [ -n "$app" ]; then
         keep_credentials &

@@ -1,4 +1,7 @@
-"""The Dockerfile and examples/compose run unchanged, on a base image that is built here. No registry is contacted."""
+"""The Dockerfile and examples/compose run unchanged, on a base image that is built here. No registry is contacted.
+
+The images are built from a checkout that has Windows line endings and private files.
+"""
 
 import importlib.metadata
 import json
@@ -9,16 +12,18 @@ import shutil
 import subprocess
 
 import pytest
+from hatchling.builders import wheel
 
 from bench.demo import cleanup
 from distribution import interpreter, wheels
-from tests.support import containers, release_builds
+from tests.support import containers, release_builds, used_checkout
 from tests.support.conditions import until
 
 pytestmark = [pytest.mark.root, pytest.mark.podman, pytest.mark.etcd, pytest.mark.system, pytest.mark.timeout(1200)]
 CHECKOUT = release_builds.CHECKOUT
 BUILD_TOOLS = ("pip", "hatchling", "packaging", "pathspec", "pluggy", "tomlkit", "trove-classifiers")
 SERVER, APP = "compose_tiercast_1", "compose_app_1"
+IMAGE = "compose_tiercast"
 START_S = 300
 
 
@@ -35,8 +40,8 @@ def import_base_image(podman):
             shutil.copytree(tool.locate_file(folder), packages / folder, ignore=shutil.ignore_patterns("__pycache__"))
     for folder in ("bin", "tmp", "wheels"):
         (root / folder).mkdir()
-    for wheel in wheels.fetch(CHECKOUT, release_builds.WHEELS, [platform])[platform]:
-        shutil.copy(wheel, root / "wheels")
+    for path in wheels.fetch(CHECKOUT, release_builds.WHEELS, [platform])[platform]:
+        shutil.copy(path, root / "wheels")
     shutil.copy(shutil.which("busybox"), root / "bin")
     for applet in set(subprocess.check_output(["busybox", "--list"], text=True).split()) - {"busybox"}:
         (root / "bin" / applet).symlink_to("busybox")
@@ -73,15 +78,17 @@ def compose(podman, *words):
     """Run podman-compose, which does not report the failures of Podman in its exit code."""
     environment = os.environ | podman.environment | {"BUILDAH_LAYERS": "false"}
     argv = ["podman-compose", "--podman-build-args=--pull-never --network=none", *words]
-    subprocess.run(argv, cwd=CHECKOUT / "examples/compose", env=environment, check=True)
+    subprocess.run(argv, cwd=podman.folder / "checkout/examples/compose", env=environment, check=True)
 
 
-@pytest.fixture
-def podman(tmp_path):
+@pytest.fixture(scope="module")
+def podman(tmp_path_factory):
     with containers.private_shared_state():
-        own = containers.Podman(tmp_path / "podman")
+        own = containers.Podman(tmp_path_factory.mktemp("podman"))
         try:
             import_base_image(own)
+            used_checkout.create(own.folder / "checkout", b"\r\n")
+            compose(own, "build")
             yield own
         finally:
             own("rm", "--all", "--force", "--depend", "--time=0")
@@ -97,6 +104,36 @@ def address(podman):
 
 def wait_for_output(podman, line):
     until(lambda: line in podman("logs", APP), f"the application prints {line}", START_S, pause_s=1)
+
+
+@pytest.mark.parametrize("image", [IMAGE, "compose_app"])
+def test_an_image_has_every_file_of_the_wheel_and_no_private_file(podman, image):
+    source = pathlib.Path(podman("image", "mount", image), "src")
+    files = {str(path.relative_to(source)): path.read_bytes() for path in source.rglob("*") if path.is_file()}
+    podman("image", "unmount", image)
+    assert [name for name, data in files.items() if used_checkout.PRIVATE_TEXT in data] == []
+    assert {one.relative_path for one in wheel.WheelBuilder(str(CHECKOUT)).recurse_included_files()} <= {*files, ""}
+
+
+@pytest.mark.extended
+def test_the_server_runs_without_privileges_on_a_volume_of_its_group(podman, tmp_path):
+    volume = tmp_path / "volume"
+    (volume / "lost+found").mkdir(mode=0o700, parents=True)
+    restrictions = ("--read-only", "--read-only-tmpfs=false", "--cap-drop=all", "--security-opt=no-new-privileges")
+    options = (*restrictions, "--user=10001:10001", "--group-add=2000", "--network=none", "--hostname=tiercast")
+    for value in ("first", "second"):
+        # Kubernetes prepares a volume in this way at each mount, if the pod has an `fsGroup`.
+        subprocess.run(["chgrp", "-R", "2000", volume], check=True)
+        subprocess.run(["chmod", "-R", "g+rwX", volume], check=True)
+        subprocess.run(["find", volume, "-type", "d", "-exec", "chmod", "g+s", "{}", "+"], check=True)
+        podman("run", "--detach", "--name=restricted", *options, f"--volume={volume}:/var/lib/tiercast", IMAGE)
+        put = ("exec", "restricted", "tiercast", "kv", "put", value, value)
+        until(lambda put=put: podman(*put) is not None, "the server stores a key", START_S, ignoring=(AssertionError,))
+        assert podman("exec", "restricted", "tiercast", "kv", "get", "first") == "first"
+        assert (volume / "identity").stat().st_mode & 0o077 == 0
+        podman("stop", "--time=120", "restricted")
+        assert podman("inspect", "--format={{.State.ExitCode}}", "restricted") == "0"
+        podman("rm", "restricted")
 
 
 def test_one_up_creates_the_system_and_the_next_reuses_it_at_another_address(podman):
