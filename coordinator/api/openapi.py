@@ -67,6 +67,7 @@ _ABOUT_QUERY = {
         "which its release began."
     ),
     "short_values": "Include the values that are text of at most 120 bytes.",
+    "folders": "If the keys need several pages, list all folders instead of the keys in those folders.",
     "text": "The words that the name of a key must contain, in upper or lower case.",
     "keys_only": "Return the keys without their values.",
     "encoding": "Set to base64 if keys or values are binary.",
@@ -93,6 +94,7 @@ _QUERY: dict[str, dict[str, Any]] = {
     "if_revision": _NUMBER, "index": _NUMBER, "before": _NUMBER, "limit": _NUMBER, "wait": _SPAN,
     "oldest_first": _FLAG, "with_params": _FLAG, "any_kind": _FLAG, "since": _NUMBER,
     "short_values": _FLAG,
+    "folders": _FLAG,
 }  # fmt: skip
 _HEADERS: dict[str, dict[str, Any]] = {
     "Idempotency-Key": {

@@ -7,6 +7,7 @@ import msgspec
 from tiercast.common import decoding
 
 SHORT_VALUE_BYTES = 120  # about two lines of a table's cell
+LISTED_FOLDERS = 4000  # their names fit into one response, and a browser can still draw the table
 FOUND_KEYS = 20  # more than a search box displays
 
 
@@ -19,6 +20,8 @@ class Browse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     limit: int = 0
     short_values: bool = False
     """Include the values that are text of at most 120 bytes."""
+    folders: bool = False
+    """If the keys are under `/kv/` and need several pages, list all folders instead of the keys in those folders."""
 
 
 class KeySummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +43,9 @@ class Browsed(msgspec.Struct, frozen=True, kw_only=True):
 
     items: tuple[KeySummary, ...]
     more: bool = False
+    folders: tuple[str, ...] = ()
+    """The first 4,000 prefixes that extend `key` up to the next slash, regardless of `after`."""
+    omitted_folders: int = 0
 
 
 class Search(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -1,6 +1,6 @@
-// The page of one key: its value, when it expires, and its history.
+// The page of one key: its value, when it expires, and its history. Values may be confidential, so they are shown only on request.
 
-import { banner, card, empty, facts, keepCurrent, tried } from "./components.js";
+import { banner, buttons, card, empty, facts, keepCurrent, tried } from "./components.js";
 import { asked } from "./confirm.js";
 import { h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
@@ -21,7 +21,7 @@ export async function key(main, { about, query, who }) {
   const name = fullName(about.join("/"));
   const [alert, details, content, past] = [h("div", { role: "alert" }), h("div", {}), h("div", {}), h("div", {})];
   const isWritable = mayWrite(who, name);
-  let [item, isEditing, latest, drawnRevision] = [null, false, 0, -1];
+  let [item, history, isEditing, isShown, latest, drawnRevision] = [null, false, false, false, 0, -1];
 
   const report = (message) => show(alert, message && banner("good", message));
   const edit = () => {
@@ -30,7 +30,7 @@ export async function key(main, { about, query, who }) {
     show(content, card("", keyEditor(item, async (message) => {
       isEditing = false;
       drawValue();
-      content.querySelector("button")?.focus();
+      content.querySelector("#edit-key")?.focus();
       await tried(alert, () => report(message), load)();
     })));
     content.querySelector("textarea").focus();
@@ -45,26 +45,28 @@ export async function key(main, { about, query, who }) {
   }, load);
 
   function drawValue() {
+    redrawn(past, history !== false && historyCard(history, item, isWritable ? revert : null, isShown));
     if (isEditing) return;
-    const actions = isWritable && h("div", { class: "buttons" }, h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
-      h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(name, item.mod_revision), load) }, "Delete"));
-    redrawn(content, item ? card(["Value", actions], valueBlock(item)) : card("", empty("This key does not exist")));
+    const toggle = h("button", { id: "show-values", onclick: () => { isShown = !isShown; drawValue(); } }, isShown ? "Hide values" : "Show values");
+    const actions = buttons(toggle, item && isWritable && [h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
+      h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(name, item.mod_revision), load) }, "Delete")]);
+    const value = item && (isShown ? valueBlock(item) : h("p", { class: "quiet" }, "The value is hidden."));
+    redrawn(content, card((item || history?.entries?.length > 0) && ["Value", actions], value ?? empty("This key does not exist")));
   }
   // The value and the history may be large, so they are read again only after a change.
   async function load() {
     const request = (latest += 1);
     const summary = (await browse(name, { limit: 1 })).items.find((one) => one.key === name);
     const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision;
-    const [current, history] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item];
+    const [current, changes] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item, history];
     if (request !== latest) return;
-    item = current;
+    [item, history] = [current, changes];
     const expires = item && expiry(summary?.lease === item.lease ? summary : item);
     refresh(details, item && card("", facts([["Size", size(sizeOf(item))], ["Store revision", String(item.mod_revision)],
       ["Expires", expires ? [expires, expires.title && h("small", { class: "values" }, `${expires.title}, unless it is renewed`)] : "Never"]])));
     if (!hasChanged) return;
     drawnRevision = item?.mod_revision ?? 0;
     drawValue();
-    redrawn(past, history !== false && historyCard(history, item, isWritable ? revert : null));
   }
   await load();
   show(main, folderHeading("Keys", "keys", shortName(name)), alert, content, details, past);

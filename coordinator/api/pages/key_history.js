@@ -34,7 +34,7 @@ function description({ type, account, time: seconds, revision }) {
 }
 
 // `item` is the current key or null. `revert` returns the click handler for an entry, and is null for a reader.
-export function historyCard(history, item, revert) {
+export function historyCard(history, item, revert, showsValues) {
   if (!history) return card("History", empty("The coordinator is too old to keep a history"));
   const { recorded, entries } = history;
   if (!entries.length) return card("History", recorded ? empty("No changes are recorded", "The keys of locks, elections and registered programs have no history.") : empty("This key has no history", turnOn()));
@@ -44,7 +44,7 @@ export function historyCard(history, item, revert) {
       const isCurrent = isPut && entry.revision === item?.mod_revision;
       return h("li", {}, h("header", {}, description(entry), isCurrent ? h("span", { class: "state good" }, "current")
         : isPut && revert && buttons(h("button", { "aria-label": `Revert to this value of revision ${entry.revision}`, onclick: revert(entry) }, "Revert to this value"))),
-      isPut && valueDifference(earlier?.type === "put" ? earlier : null, entry));
+      isPut && showsValues && valueDifference(earlier?.type === "put" ? earlier : null, entry));
     })));
 }
 

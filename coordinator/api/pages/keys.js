@@ -9,7 +9,7 @@ import { recentChanges } from "./key_history.js";
 import { browse, changeKey, fullName, keyAddress, mayWrite, readKey, shortName } from "./key_store.js";
 import { expiry, valueBlock, visible } from "./key_values.js";
 import { table } from "./table.js";
-import { size } from "./words.js";
+import { count, size } from "./words.js";
 
 const PAGE = 200;
 const LAST_CHARACTER = "\u{10ffff}";
@@ -79,24 +79,27 @@ export async function keys(main, { query, who }) {
         button("Delete", () => deleteKey(item.key, item.mod_revision).finally(draw), "danger"))] };
   };
   async function draw() {
-    const [request, entries] = [(latest += 1), []];
-    let [after, more] = ["", true];
+    const [request, folders, items] = [(latest += 1), new Set(), []];
+    let [after, more, omitted] = ["", true, 0];
     for (let number = 0; more && number < pageCount; number += 1) {
-      const page = await browse(prefix, { limit: PAGE, after, shortValues: shortValues.checked });
-      entries.push(...Map.groupBy(page.items, (item) => folderOf(item, prefix) || item).keys());
-      more = page.more;
+      const page = await browse(prefix, { limit: PAGE, after, shortValues: shortValues.checked, folders: true });
+      for (const folder of [...page.folders ?? [], ...page.items.map((item) => folderOf(item, prefix))]) if (folder) folders.add(folder);
+      items.push(...page.items.filter((item) => !folderOf(item, prefix)));
+      [more, omitted] = [page.more && page.items.length > 0, page.omitted_folders || omitted];
       const lastFolder = more && folderOf(page.items.at(-1), prefix); // the next page skips the rest of this folder
       after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
     }
     if (request !== latest) return;
+    const entries = [...folders, ...items];
     const identities = entries.map((entry) => JSON.stringify(typeof entry === "string" ? entry : { ...entry, left_s: 0 }));
     rows = new Map(entries.map((entry, index) => { // an unchanged key keeps its displayed value
       const row = rows.get(identities[index]) ?? (typeof entry === "string" ? folderRow(entry) : keyRow(entry));
       if (row.expires) refresh(row.expires, expiry(entry));
       return [identities[index], row];
     }));
-    if (!hasChanged([identities, more])) return;
+    if (!hasChanged([identities, more, omitted])) return;
     redrawn(list, table("Keys", ["Name", "Value", "Expires", "Store revision", ""], [...rows.values()].map(({ cells }) => cells), empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
+      omitted > 0 && h("p", { class: "warn" }, `The list omits ${count(omitted, "folder")}. Enter a longer prefix to find them.`),
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
   await draw();

@@ -84,6 +84,8 @@ async def test_the_overview_shows_the_keys_and_members_of_the_store_and_find_ope
     await keys.page.keyboard.type("ONERROR")
     await keys.page.keyboard.press("Enter")
     await expect(keys.page.get_by_role("heading", level=1)).to_have_text(f"found/{HOSTILE}?a#b")
+    await keys.expect("The value is hidden")
+    await keys.click("Show values")
     await expect(keys.page.locator("pre")).to_have_text(HOSTILE)
     assert await keys.page.locator("img").count() == 0
     assert keys.person.wrong == []
@@ -104,6 +106,20 @@ async def test_a_folder_shows_when_keys_expire_and_remembers_the_choice_to_show_
     await expect(row).to_contain_text("sale")
     await expect(keys.page.get_by_text("confidential")).to_have_count(0)
     assert await keys.person.violations() == []
+
+
+async def test_every_folder_is_listed_at_once_despite_large_folders_and_many_keys(keys):
+    for start in ("a/", "b", "c/d/"):
+        for part in range(2):
+            puts = tuple(kv.Operation(op="put", key=f"large/{start}{part}-{number}") for number in range(110))
+            await keys.call(base.Verb.KV_TXN, kv.Txn(success=puts))
+    await keys.chain.mic.ctx.kv.usage.wait_for_revision(await keys.put("large/z/last", ""))
+    await keys.person.go("keys?folder=large/")
+    rows = keys.page.get_by_role("table", name="Keys").locator("tbody tr")
+    await expect(rows.filter(has_text="Folder").get_by_role("link")).to_have_text(["a/", "c/", "z/"])
+    await expect(rows).to_have_count(203)
+    await keys.click("Load more")
+    await expect(rows).to_have_count(223)
 
 
 async def test_an_edit_keeps_the_lease_and_every_byte_that_the_user_has_not_changed(keys):
@@ -163,6 +179,8 @@ async def test_a_wrong_flag_is_traced_to_its_author_and_reverted_unless_it_has_c
     await keys.person.go("key/flags%2Fcheckout")
     newest = page.get_by_role("list", name="Changes").get_by_role("listitem").first
     await expect(newest).to_contain_text("Set by deploy")
+    await expect(page.get_by_role("main")).not_to_contain_text("state=")
+    await keys.click("Show values")
     await expect(newest.locator("mark")).to_have_text(["on", HOSTILE])
     await expect(newest).to_contain_text("18 unchanged lines")
     assert await keys.person.violations() == []

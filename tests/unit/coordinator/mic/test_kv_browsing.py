@@ -41,6 +41,19 @@ async def test_a_listing_has_sizes_and_remaining_times_and_short_text_only_on_re
     assert [(one["key"], one["short_value"]) for one in page["items"]] == [("/kv/a/short", None)]
 
 
+async def test_every_page_of_a_large_prefix_has_all_folders_and_only_the_keys_outside_them(call, monkeypatch):
+    monkeypatch.setattr(browsing, "LISTED_FOLDERS", 2)
+    for key in ("a/1", "a/2", "a/3", "b", "c/1", "c/2", "c/3", "d", "e", "f/1", "g"):
+        revision = (await call(Verb.KV_PUT, kv.Put(key=f"x/{key}")))["revision"]
+    while (await call(Verb.KV_USAGE, kv.Nothing()))["revision"] < revision:
+        pass
+    page = await call(Verb.KV_BROWSE, browsing.Browse(key="x/", limit=2, folders=True))
+    assert (page["folders"], page["omitted_folders"]) == (["/kv/x/a/", "/kv/x/c/"], 1)
+    assert ([one["key"] for one in page["items"]], page["more"]) == (["/kv/x/b", "/kv/x/d"], True)
+    page = await call(Verb.KV_BROWSE, browsing.Browse(key="x/", limit=2, after="/kv/x/d", folders=True))
+    assert ([one["key"] for one in page["items"]], page["more"]) == (["/kv/x/e", "/kv/x/g"], False)
+
+
 async def test_a_search_returns_the_shortest_matches_among_the_keys_that_the_token_may_read(call, monkeypatch):
     monkeypatch.setattr(kv_browsing, "NAMES_PER_TURN", 2)
     monkeypatch.setattr(browsing, "FOUND_KEYS", 2)
