@@ -17,7 +17,7 @@ class Journal:
         self._path = directory / FILE
         self._trees: snapshot.Trees | None = None
         """The keys in the file, or None if the file must be rewritten."""
-        self._size_bytes = 0
+        self._size_bytes = self._last_purge = 0
 
     def load(self, wall_offset: float, past: history.History | None = None) -> snapshot.Snapshot | None:
         """Return the stored snapshot of the published keys, or None if there is none. Raises `DamagedError` if the
@@ -31,12 +31,14 @@ class Journal:
         if stored is not None and is_complete:
             self._append(b"")  # the previous process may have been killed before its last fsync
             self._trees, self._size_bytes = stored.trees, len(data)
+            self._last_purge = stored.head.last_purge
         return stored
 
     def store(self, new: snapshot.Snapshot, wall_offset: float) -> None:
         """Write a snapshot of the published keys durably to disk. Raises `OSError` on failure."""
         old, self._trees = self._trees, None
-        if old is None or self._size_bytes > 2 * snapshot.size_bytes(new.trees) + SLACK_BYTES:
+        is_too_large = self._size_bytes > 2 * snapshot.size_bytes(new.trees) + SLACK_BYTES
+        if old is None or is_too_large or new.head.last_purge != self._last_purge:
             data = records.encode({}, new, wall_offset)
             disk.DirectoryDisk(self._path.parent).write(FILE, data)
             self._size_bytes = len(data)
@@ -44,7 +46,7 @@ class Journal:
             data = records.encode(old, new, wall_offset)
             self._append(data)
             self._size_bytes += len(data)
-        self._trees = new.trees
+        self._trees, self._last_purge = new.trees, new.head.last_purge
 
     def _append(self, data: bytes) -> None:
         with self._path.open("r+b") as file:  # unlike "ab", this fails if the file was removed

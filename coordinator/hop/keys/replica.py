@@ -165,8 +165,9 @@ class Replica:
 
     def _is_saved(self, new: snapshot.Snapshot) -> bool:
         is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
-        has_grants = self.current is not None and self.current.head.grants == new.head.grants
-        return is_recent and has_grants and self.problem is None and self._has_same_keys(new)
+        old = None if self.current is None else self.current.head
+        has_head = old is not None and (old.grants, old.last_purge) == (new.head.grants, new.head.last_purge)
+        return is_recent and has_head and self.problem is None and self._has_same_keys(new)
 
     def _report(self, problem: OSError | None) -> None:
         had_problem, self.problem = self.problem is not None, problem

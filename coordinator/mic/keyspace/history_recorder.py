@@ -109,6 +109,8 @@ class Recorder:
         if ranges:
             deletion = key_history.Deletion(tuple(ranges), wall, author.account, author.is_purge)
             puts.append(commands.Put(self.index.new_key(key_history.DELETIONS), key_history.encode(deletion)))
+            if author.is_purge:
+                puts.append(commands.Put(keys.KV_PURGED, b""))
         return tuple(puts), Growth(entries, size_bytes)
 
     def record_put(self, put: commands.Put, account: str, wall: float) -> tuple[tuple[commands.Put, ...], Growth]:

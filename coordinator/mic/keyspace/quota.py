@@ -175,11 +175,11 @@ class Usage:
         return set()
 
     def _count(self, events: Iterable[port.Event]) -> None:
-        recorded = (state_keys.KV_HISTORY, *self.history.prefixes)
+        recorded = (state_keys.KV_HISTORY, state_keys.KV_PURGED, *self.history.prefixes)
         for event in events:
             key = event.item.key
             if key.startswith(recorded):
-                is_record = key.startswith(state_keys.KV_HISTORY)
+                is_record = not key.startswith(state_keys.KV)
                 if not (is_record and event.deleted):
                     self._history_events.append(event)
                 if is_record:

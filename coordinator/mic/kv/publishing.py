@@ -15,6 +15,7 @@ from coordinator import names
 from coordinator.config import core_params, model, published_keys, site_heartbeat
 from coordinator.hop import link
 from coordinator.hop.keys import service
+from coordinator.mic.keyspace import history_recorder
 from coordinator.mic.kv import relay_grants
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
@@ -170,7 +171,7 @@ class Publisher:
         return site_heartbeat.interval_s(self._ctx.state.document, site)
 
     async def _follow_store(self, sites: origin.Sites) -> None:
-        with contextlib.closing(self._ctx.store.watch(keys.KV)) as watch:
+        with contextlib.closing(self._ctx.store.watch(keys.KV_AND_HISTORY)) as watch:
             self._watch = watch
             while True:
                 batch = await watch.next()
@@ -179,6 +180,8 @@ class Publisher:
                     built = await anyio.to_thread.run_sync(origin.Origin, sites, entries, batch.revision)
                     if self.sites() is not sites:
                         return
+                    purges = history_recorder.with_prefix(batch.reset.items, keys.KV_PURGED)
+                    built.last_purge = max((item.mod_revision for item in purges), default=0)
                     self.origin = built
                 if (source := self.origin) is None:
                     return
@@ -191,6 +194,9 @@ class Publisher:
                 if self.origin is not source:
                     return
                 affected = source.commit(prepared, batch.revision)
+                for event in batch.events:
+                    if event.item.key == keys.KV_PURGED:  # a site without a deletion learns of it when it is confirmed
+                        source.last_purge = event.item.mod_revision
                 for site in affected if batch.reset is None else sites:
                     self.service.notify_paced(site)
 

@@ -58,6 +58,8 @@ class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The highest revision at which any key was created that has been deleted since, or an upper limit for that
     revision. See `history.may_hide_transient_keys`. The field is None if the coordinator is older than version 0.4.0.
     """
+    last_purge: int = 0
+    """The revision of the last purge of any key. When it changes, a receiver rewrites its file of keys."""
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):

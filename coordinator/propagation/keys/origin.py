@@ -29,6 +29,8 @@ class Origin:
         self.sites = sites
         self.revision = revision
         """The store revision up to which all changes have been applied."""
+        self.last_purge = 0
+        """The value of `SiteKeyDigests.last_purge`, which must not exceed `revision`."""
         self._readers: dict[bytes, list[names.SiteName]] = {}
         for site, prefixes in sites.items():
             for prefix in prefixes:
@@ -120,6 +122,7 @@ class Origin:
             digests,
             signer.grants.get(site),
             max(map(self._deleted_until.__getitem__, digests), default=0),
+            self.last_purge,
         )
 
 

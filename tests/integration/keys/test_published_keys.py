@@ -17,9 +17,10 @@ import yaml
 import tiercast
 from bench.demo import addresses, cluster
 from coordinator.cli import exits
+from coordinator.hop.keys import journal
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
-from tests.support import both_stores, loaded_commands, manual, small_client
+from tests.support import both_stores, conditions, loaded_commands, manual, small_client
 from tiercast import aio, transport
 from tiercast.common import limits, settings
 from tiercast.connection import portable
@@ -206,6 +207,20 @@ def test_put_with_wait_returns_once_every_server_has_the_value(system):
     system.run("kv", "get", "sites/south/tax", *local, code=exits.Exit.USAGE)
     system.run("kv", "put", "private/x", "1", "--wait", code=exits.Exit.USAGE)
     assert system.client.get("private/x") is None
+
+
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+def test_a_purge_removes_the_values_of_a_key_from_the_files_of_servers_and_relays(system, is_deleted_first):
+    def copies():
+        files = [path for server in BRANCH for path in system.world.directory(server).rglob(journal.FILE)]
+        return [path for path in files if b"correct-horse" in path.read_bytes()]
+
+    system.run("kv", "put", "flags/password", "correct-horse", "--wait")
+    conditions.until(lambda: len(copies()) > len(BRANCH))
+    if is_deleted_first:
+        system.client.wait_published("flags/password", system.client.delete("flags/password"))
+    system.run("kv", "del", "flags/password", "--purge", code=int(is_deleted_first))
+    conditions.until(lambda: not copies())
 
 
 def test_a_role_with_its_own_user_reads_only_the_prefixes_that_it_lists(system):

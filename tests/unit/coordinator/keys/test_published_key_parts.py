@@ -87,6 +87,26 @@ def test_the_file_stays_proportional_to_its_keys(tmp_path):
 
 
 @pytest.mark.anyio
+async def test_a_purge_during_a_restart_removes_earlier_values_from_the_file_once(tmp_path):
+    store, path = Store(1), tmp_path / journal.FILE
+    file = journal.Journal(tmp_path)
+    for value in (b"secret", None):
+        file.store(store.write(1, value), 0.0)
+    assert b"secret" in path.read_bytes()
+    store.origin.last_purge = store.origin.revision
+    store.origin.confirm(["north"])
+    copy = replica.Replica(tmp_path, clock.SystemClock())
+    await copy.load()
+    copy.offer(store.snapshot())
+    await copy.store()
+    rewritten = path.read_bytes()
+    assert b"secret" not in rewritten
+    file.load(0.0)
+    file.store(store.write(1, b"new"), 0.0)
+    assert path.read_bytes().startswith(rewritten)
+
+
+@pytest.mark.anyio
 async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path):
     store, copy = Store(4), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
     reads = replica_reads.ReplicaReader(copy, 1, 1)

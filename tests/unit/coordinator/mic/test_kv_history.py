@@ -260,6 +260,7 @@ async def test_a_purge_leaves_no_value_and_is_audited(world):
         audited = [item for item in everything if item.key.startswith(keys.AUDIT) and b"kv.purge" in item.value]
         assert [b"/kv/flags/password" in item.value for item in audited] == [True, False]
         assert await world.changes("flags/password2") == [("kept", "admin")]
+        assert world.served.ctx.kv.usage.names() == [b"/kv/flags/password2"]
 
 
 async def test_the_history_counts_towards_the_quota_which_never_blocks_a_deletion(world, monkeypatch):
