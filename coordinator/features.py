@@ -151,6 +151,7 @@ IN_DOCUMENTS: Final = (
     *keys(4, "Document.keys", "Keys.publish"),
     *keys(6, "Keys.report", "Keys.outbox"),
     *keys(9, "Keys.history"),
+    *keys(10, "Keys.schemas"),
     *parameters(4, "process", "keys"),
     *parameters(2, "mic", "etcd_certificates"),
     *parameters(4, "ic", "etcd_port", "etcd_tokens"),

@@ -1,6 +1,7 @@
-"""Works out which key prefixes the document's `keys.publish` sends to each site, and which have a history."""
+"""Works out which key prefixes a document publishes to each site, and which have a history or a schema."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from coordinator import names
 from coordinator.config import model
@@ -39,6 +40,11 @@ def prefixes_for_site(document: model.Document, site: str) -> tuple[bytes, ...]:
 def history_prefixes(document: model.Document) -> tuple[bytes, ...]:
     """Return the prefixes of `keys.history`, as absolute store keys."""
     return drop_nested_prefixes(map(absolute_key, document.keys.history if document.keys else ()))
+
+
+def schemas(document: model.Document) -> dict[bytes, Mapping[str, Any]]:
+    """Return the schemas of `keys.schemas` by their prefixes, as absolute store keys."""
+    return {absolute_key(prefix): schema for prefix, schema in (document.keys.schemas if document.keys else {}).items()}
 
 
 def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]:

@@ -74,6 +74,7 @@ _RULES: tuple[_Rule, ...] = (
     site_bandwidth.check,
     site_heartbeats.check,
     key_prefixes.check_no_overlap,
+    key_prefixes.check_schemas,
     key_prefixes.warn_unmatched_prefixes,
 )
 _LOCAL: frozenset[_Rule] = frozenset(

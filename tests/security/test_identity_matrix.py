@@ -94,6 +94,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.METRICS: Who(V, True, False),
     Verb.KV_GET: Who(V, False, None),
     Verb.KV_BROWSE: Who(V, False, None),
+    Verb.KV_CHECK: Who(V, False, None),
     Verb.KV_SEARCH: Who(V, False, None),
     Verb.STORE: Who(V, True, False),
     Verb.KV_WATCH: Who(V, False, None),

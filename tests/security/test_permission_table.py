@@ -89,6 +89,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/kv/keys"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/watch"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/browse"): Permission.VIEWER,
+    ("POST", "/api/admin/v1/kv/check"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/search"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/store"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/delivery"): Permission.VIEWER,

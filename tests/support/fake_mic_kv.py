@@ -11,6 +11,7 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_BROWSE: browsing.Browsed(
         items=(browsing.KeySummary(key=ITEM.key, mod_revision=42, size_bytes=2, lease=7, left_s=8.5),)
     ),
+    base.Verb.KV_CHECK: kv.Checked(),
     base.Verb.KV_SEARCH: browsing.Found(keys=(ITEM.key,), total=1),
     base.Verb.STORE: browsing.StoreView(
         backend="raft",

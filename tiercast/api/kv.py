@@ -286,6 +286,28 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
     """If there is another page, the value of `after` for it."""
 
 
+class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Checks the complete content of a folder against its schema, including rules across keys such as `required`."""
+
+    prefix: str = ""
+    """The folder, with its final slash."""
+    values: dict[str, str] = {}
+    """The text of every key that the folder would have, by its name relative to the folder."""
+
+
+class SchemaProblem(msgspec.Struct, frozen=True, kw_only=True):
+    """A key or a folder that breaks a schema. The key is relative to `/kv/`."""
+
+    key: str
+    message: str
+
+
+class Checked(msgspec.Struct, frozen=True, kw_only=True):
+    """The rules across keys are checked only if each key is valid by itself."""
+
+    problems: tuple[SchemaProblem, ...] = ()
+
+
 class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     prefix: bool = False

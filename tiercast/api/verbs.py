@@ -63,6 +63,7 @@ class Verb(enum.StrEnum):
     KV_TAKE = "kv.take"
     KV_LEASES = "kv.leases"
     KV_BROWSE = "kv.browse"
+    KV_CHECK = "kv.check"
     KV_SEARCH = "kv.search"
     ENROLL = "servers.enroll"
     LINE_CREATE = "join.create"

@@ -9,6 +9,7 @@ Invariant: the coordinator and the clients read a stored text only with `decode`
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -100,7 +101,11 @@ def decode(text: str, schema: Schema, root: Schema) -> object:
     the schema lists as a choice always stays text. If any string is allowed too, a number must be in its shortest form,
     so that `1.10` reaches a `Decimal` unchanged. An invalid text is returned as it is, for the validation to reject.
     """
-    types, choices = named_types(schema, root)
+    return decode_as(text, *named_types(schema, root))
+
+
+def decode_as(text: str, types: AbstractSet[str], choices: AbstractSet[str]) -> object:
+    """Like `decode`, with the result of `named_types`."""
     if types <= {"string"} or text in choices:
         return text
     try:

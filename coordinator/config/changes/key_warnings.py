@@ -1,12 +1,12 @@
-"""Warns about roles that lose access to published keys, and about site relays that ignore the scopes of tokens. The
-module is pure.
+"""Warns about roles that lose access to published keys, about keys that lose their history or their schema, and about
+site relays that ignore the scopes of tokens. The module is pure.
 """
 
 import functools
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from coordinator import names
-from coordinator.config import core_params, expansion, published_keys, references, upward_keys
+from coordinator.config import core_params, expansion, model, published_keys, references, upward_keys
 from tiercast.common import wording
 
 
@@ -27,10 +27,32 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[
             "servers accept entries until they run this revision, and deliver them under the old prefix, so keep "
             "taking entries from it"
         )
+    yield from _lost_safeguards(old.document, new.document)
     if relays := list(_relays_without_scopes(new, older)):
         yield (
             f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
             "set `etcd_scopes: true` to enforce the tokens' scopes, or `etcd_scopes: false` to hide this warning"
+        )
+
+
+def _lost_safeguards(old: model.Document, new: model.Document) -> Iterator[str]:
+    def lost(before: Iterable[bytes], after: Iterable[bytes]) -> str:
+        kept = tuple(after)
+        names = (upward_keys.format_key(prefix) or "/kv/" for prefix in before if not prefix.startswith(kept))
+        return wording.listing(names)
+
+    remaining = published_keys.history_prefixes(new)
+    if prefixes := lost(had := published_keys.history_prefixes(old), remaining):
+        inside = [one for one in remaining if one.startswith(had) and one not in had]
+        exceptions = f" (except for {wording.listing(map(upward_keys.format_key, inside))})" if inside else ""
+        yield (
+            f"this change turns off the history of {prefixes}{exceptions}: later changes of those keys cannot be "
+            "reverted, and their history is deleted after 30 days; to keep it, list the prefix in `keys.history`"
+        )
+    if prefixes := lost(published_keys.schemas(old), published_keys.schemas(new)):
+        yield (
+            f"this change removes the schema of {prefixes}: writes of those keys are no longer checked against it; to "
+            "keep it, copy `keys.schemas` from `tiercast show active --document`"
         )
 
 

@@ -1,8 +1,13 @@
-"""Validates the prefixes of the keys that servers write, and of those that roles use."""
+"""Validates the prefixes of the keys that servers write, of those that roles use, and of those with a schema."""
+
+import re
 
 from coordinator.config import model, published_keys, references, upward_keys
+from coordinator.config.key_schemas import preparation
 from coordinator.config.rules import rule_input
 from tiercast.api import findings
+
+_SCHEMA_PREFIX = re.compile(r"/kv/(?:[^{}\n]{0,199}/)?")
 
 
 def check_no_overlap(scope: rule_input.Scope, collector: findings.Findings) -> None:
@@ -20,6 +25,28 @@ def check_no_overlap(scope: rule_input.Scope, collector: findings.Findings) -> N
                     "begin each prefix with a name of its own, such as `status/` or `sales/`",
                 )
             earlier.append(template)
+
+
+def check_schemas(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that each schema of `keys.schemas` is usable, and is alone responsible for its keys (rule S19)."""
+    schemas = scope.document.keys.schemas if scope.document.keys else {}
+    taken = dict.fromkeys(
+        upward_keys.of_document(scope.document).both, "a rejection would block the delivery of a server's keys"
+    )
+    for written, schema in schemas.items():
+        path, prefix = ("keys", "schemas", written), upward_keys.absolute(written)
+        if not _SCHEMA_PREFIX.fullmatch(prefix):
+            hint = "write a folder under /kv/ with its final slash and without placeholders, such as `shop/`"
+            collector.error("S19", path, f"invalid prefix for a schema: {written[:80]!r}", hint)
+        elif other := next((one for one in taken if upward_keys.overlap(one, prefix)), ""):
+            message = f"the schema of {written} overlaps {upward_keys.format_key(other) or other}"
+            collector.error("S19", path, message, f"choose another prefix, because {taken[other]}")
+        else:
+            taken[prefix] = "a key can have only one schema"
+        try:
+            preparation.prepare(schema)
+        except preparation.InvalidSchemaError as error:
+            collector.error("S19", (*path, *error.path), error.message, error.hint)
 
 
 def warn_unmatched_prefixes(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -18,6 +18,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.apitypes import digests
 from coordinator.config import model, published_keys, topology, upward_keys
+from coordinator.config.key_schemas import checking
 from coordinator.mic.keyspace import (
     ack_keys,
     ceilings,
@@ -27,6 +28,7 @@ from coordinator.mic.keyspace import (
     quiet_ranges,
     quota,
     request_records,
+    schema_problems,
     server_keys,
     site_quota,
     write_lock,
@@ -94,6 +96,7 @@ class Keyspace:
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
         self.usage = quota.Usage(store, clock, held.term)
         self.history = self.usage.history
+        self.schemas = checking.Schemas()
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
@@ -142,6 +145,7 @@ class Keyspace:
             self.usage.count_server_keys(templates, self._known_outboxes)
             self.usage.of_servers.set_servers(topology.site_by_server(document) if templates.both else {})
             self.usage.keep_history(published_keys.history_prefixes(document))
+            self.schemas = checking.Schemas(document)
 
     def remember_outboxes(self, templates: tuple[str, ...]) -> None:
         """Set the outboxes that the active document and earlier ones have listed."""
@@ -159,6 +163,7 @@ class Keyspace:
         - `DeposedError` if this coordinator is no longer the leader.
         - `NotAllowedError` if the transaction writes a server's keys, unless it is made `by_server`.
         - `NoSpaceError` if the transaction would exceed a quota.
+        - `UsageError` if a put of either branch breaks a schema.
         - `UnknownOutcomeError` if the store did not confirm the result.
 
         Any other error of the store means that nothing was written.
@@ -227,6 +232,16 @@ class Keyspace:
             servers.check((put,))
         if put.lease:
             self.leases.check_usable(put.lease)
+        if put.key.startswith(self.schemas.prefixes):
+            folder = self.schemas.folder(put.key)
+            if folder.cost(put.key, put.value) > checking.TURN_COST or folder.problem(put.key, put.value, put.lease):
+                raise errors.BusyError("the put needs the check of `commit`")
+
+    async def _check_schemas(self, arguments: Branches) -> None:
+        operations = (*arguments.success, *arguments.failure)
+        puts = ((one.key, one.value, one.lease) for one in operations if isinstance(one, commands.Put))
+        if problems := await schema_problems.find(self.schemas, puts):
+            raise schema_problems.error(problems)
 
     def _record_put(self, put: commands.Put, account: str) -> tuple[tuple[commands.Put, ...], history_recorder.Growth]:
         """Return the entry for a put, and its size. Raises `NoSpaceError` instead of waiting for the count of keys."""
@@ -261,6 +276,8 @@ class Keyspace:
             if isinstance(item, commands.Put) and item.key.startswith(keys.KV)
         }
         self.follow_document()
+        if self.schemas.prefixes and not by_server and any(key.startswith(self.schemas.prefixes) for key in puts):
+            await self._check_schemas(arguments)
         if not self.usage.is_counted:
             await self.usage.wait_until_counted()
         original = arguments

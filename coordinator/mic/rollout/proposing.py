@@ -10,6 +10,7 @@ from coordinator.config import references
 from coordinator.config.changes import transition
 from coordinator.mic.config import (
     document_source,
+    key_schema_warnings,
     known_versions,
     receiver_warnings,
     redundancy_warnings,
@@ -60,6 +61,8 @@ async def propose(
     rule_warnings = frozenset(change_plan.warnings)
     stopped_renames = await _stopped_renames(ctx, course, change_plan)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
+    if about_schemas := await key_schema_warnings.for_document(ctx, caller, document.document):
+        change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *about_schemas))
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:

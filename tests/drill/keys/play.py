@@ -11,7 +11,7 @@ import random
 import re
 import time
 
-from tests.drill.keys import balancers, checks, faults
+from tests.drill.keys import balancers, checks, faults, schemas
 from tests.drill.keys import system as systems
 from tests.support import conditions, outage_system
 from tiercast.api import kv
@@ -54,6 +54,8 @@ class Drill:
             self._check_levels(*before)
             if self.system.is_current:
                 self._revert_and_read_histories()
+            if self.system.has_schemas:
+                self.violations += schemas.configure(self.system)
             self._check_journals()
         except conditions.NotReachedError as error:
             self.violations.append(str(error))
@@ -119,6 +121,8 @@ class Drill:
                 self._wait_for_recovery(stamp)
                 self.outages[-1][2] = time.monotonic()
                 self.counts["faults"] += 1
+                if self.system.has_schemas:
+                    self.violations += schemas.write_typo(self.system)
 
     def _count_processes(self):
         pids = {(role.rstrip("0123"), server): pid for (role, server), pid in self.system.find_processes().items()}

@@ -8,6 +8,7 @@ import pathlib
 import re
 import sys
 
+from tests.drill.keys import schemas
 from tests.support import conditions, outage_system
 from tiercast import errors
 from tiercast.api import kv
@@ -39,6 +40,7 @@ class System(outage_system.System):
 
     within_s = PATIENCE_S
     is_current = True
+    has_schemas = True
     """False for release 0.7.0, which rejects `stop.delay` and `keys.history`, and cannot confirm every restart."""
 
     @property
@@ -73,6 +75,7 @@ class System(outage_system.System):
             "roles": roles,
             "structure": {"central": head_office, "north": {"n1": ["ic1", "shop1"], "n2": ["ic2", "shop2"]}},
         }  # fmt: skip
+        document["keys"] |= schemas.SECTION if self.has_schemas else {}
         draft = self.document.with_suffix(".draft")
         draft.write_text(json.dumps(document), encoding="utf-8")
         draft.replace(self.document)

@@ -216,6 +216,47 @@ def test_a_wrong_flag_is_traced_to_its_author_and_undone(user):
     assert run("plan", "system.yaml").startswith("unchanged")
 
 
+WRITES_A_TYPO = """
+import asyncio, tiercast, tiercast.aio
+async def put(value):
+    await tiercast.aio.Client(client).put("shop/port", value)
+client = tiercast.Client()
+for write in (lambda value: client.put("shop/port", value), lambda value: asyncio.run(put(value))):
+    write("8080")
+    try:
+        write("808O")
+    except tiercast.errors.UsageError as error:
+        print(error.message)
+with client.lock("shop/lock"):
+    print(client.get("shop/port").text)
+"""
+
+
+@pytest.mark.etcd
+def test_a_schema_from_kv_configure_rejects_a_typo_from_every_client(user):
+    variables = exported(user.start()[1]) | user.environment
+    schema = '{"properties": {"port": {"type": "integer"}}, "additionalProperties": false}'
+    (user.root / "shop.json").write_text(schema, encoding="utf-16")
+    for value in ("typo", "1"):
+        user.run("kv", "put", "shop/port", value)
+    configure = ("kv", "configure", "shop/", "--history", "--schema", "shop.json", "--yes")
+    assert user.run(*configure).returncode == 0
+    assert user.run(*configure).stdout.startswith("unchanged")
+
+    message = "the schema rejects shop/port: expected an integer (rule `type`)"
+    assert message in user.run("kv", "revert", "shop/port").stderr
+    assert user.run("python", "-c", WRITES_A_TYPO).stdout == f"{message}\n{message}\n8080\n"
+    valid, typo, lock = (
+        subprocess.run(["etcdctl", *words], env=variables, check=False, capture_output=True, text=True)
+        for words in (("put", "shop/port", "80"), ("put", "shop/port", "8O"), ("lock", "shop/lock", "true"))
+    )
+    assert (valid.returncode, lock.returncode, message in typo.stderr) == (0, 0, True)
+
+    assert user.run("kv", "configure", "shop/", "--no-history", "--yes").returncode == 64  # it belongs to that of /kv/
+    assert user.run("kv", "configure", "shop/", "--no-schema", "--yes").returncode == 0
+    assert user.run("kv", "put", "shop/port", "808O").returncode == 0
+
+
 def test_a_directory_with_other_content_is_rejected_and_left_alone(user):
     (user.root / "data" / "identity").mkdir(parents=True)
     assert user.run("dev", "--dir", "data").returncode == 10

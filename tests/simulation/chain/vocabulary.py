@@ -106,7 +106,7 @@ KEYS = {
     "Names": {"server": STEP, "role": UNUSED},
     "General": {"master_domain": STEP},
     "Domain": {"fqdn": STEP, "description": UNUSED},
-    "Keys": _all(STEP, "publish report outbox history"),
+    "Keys": {**_all(STEP, "publish report outbox history"), "schemas": UNUSED},
     "Exec": {**_all(STEP, "user upload"), **_all(NOT_SIMULATED, "roles ports")},
     **_all(NOT_SIMULATED, "File Http Limits"),
     **_all(UNUSED, "Aliases Requirements Override Transition PublicAddress PublicPorts Selection"),

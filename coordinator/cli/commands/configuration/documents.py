@@ -125,14 +125,14 @@ def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
     traced = reading.read_traced(sources.read(files), console.catalogue() if upgrading else None)
     if not traced.reading.valid or traced.written is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
-    document = _upgrade_schema(traced.written) if upgrading and traced.compiled is None else traced.written
+    document = upgrade_schema(traced.written) if upgrading and traced.compiled is None else traced.written
     console.raw(_format_document(document, form))
     if any("#" in text for text in traced.reading.texts.values()):
         console.message("note: comments are not kept")
     return exits.Exit.OK
 
 
-def _upgrade_schema(document: model.Document) -> model.Document:
+def upgrade_schema(document: model.Document) -> model.Document:
     """Convert a `tiercast/1` document to `tiercast/2`. Raises `RefusedError` if the conversion would change the
     document's meaning.
     """

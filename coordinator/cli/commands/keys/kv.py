@@ -46,6 +46,7 @@ _OTHER_COMMANDS = {
     "import": f"{__package__}.kv_copy:import_",
     "history": f"{__package__}.kv_history:history",
     "revert": f"{__package__}.kv_history:revert",
+    "configure": f"{__package__}.kv_configure:configure",
     "send": f"{__package__}.kv_outbox:send",
     "take": f"{__package__}.kv_outbox:take",
 }

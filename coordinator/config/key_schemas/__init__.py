@@ -1,0 +1,1 @@
+"""Prepares the JSON Schemas of `keys.schemas`, and checks keys against them. The code is pure."""

@@ -1,0 +1,204 @@
+"""Checks keys against the schemas of a document.
+
+Invariants: one value costs at most `MAX_COST`, and a problem names a key and a rule, but never quotes a value.
+"""
+
+import functools
+import itertools
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from coordinator.config import model, published_keys, upward_keys
+from coordinator.config.key_schemas import library, preparation
+from tiercast.api import findings
+from tiercast.common import key_names, key_tree, limits, wording
+
+MAX_COST: Final = 5_000_000
+"""The limit for the size of a value times `preparation.weight`. The worst schema and value then take about 0.1 s."""
+TURN_COST: Final = 50_000  # after this much work, about a millisecond at worst, other requests get a turn
+KEY_COST: Final = 500  # of finding a key's rules and decoding its value
+_EXPLAINED_COST: Final = 20_000  # items times weight; the library builds an error for each item and alternative
+_CACHED: Final = 4096  # kinds of keys for each schema
+_ANY_NAME: Final = "/"  # stands for all names that a schema does not mention
+_NUMBER: Final = frozenset({"number"})
+
+
+class Problem(NamedTuple):
+    key: str
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.key}: {self.message}"
+
+
+class _Rules:
+    """The rules for the value of one key."""
+
+    def __init__(self, schema: key_tree.Schema) -> None:
+        self.schema, self.weight = schema, preparation.weight(schema)
+        self.types, self.choices = key_tree.named_types(schema, schema)
+        self._validator = library.validator(schema)
+        self._is_decimal = {"number", "string"} <= self.types
+
+    def problem(self, data: bytes) -> str:
+        if self.schema is True:
+            return ""
+        if len(data) * self.weight > MAX_COST:
+            return f"the value is too large for its rules: {len(data)} bytes (limit {MAX_COST // self.weight})"
+        try:
+            text = data.decode()
+        except UnicodeDecodeError:
+            return "expected UTF-8 text"
+        value = key_tree.decode_as(text, self.types, self.choices)
+        if isinstance(value, list | dict) and _is_too_deep(value):
+            return f"the value is nested too deeply (limit {key_tree.MAX_DEPTH} levels)"
+        if self._is_decimal and value is text and self._validator.is_valid(text):
+            value = key_tree.decode_as(text, _NUMBER, self.choices)  # `-1.10` stays text, but a minimum applies to it
+        return "" if self._validator.is_valid(value) else self._explain(value, text)
+
+    def accepts_text(self, text: str) -> bool:
+        return self._validator.is_valid(text)
+
+    def errors(self, document: Mapping[str, Any], items: int) -> list[tuple[findings.Path, str]]:
+        """Describe what is wrong with a folder. `items` is the number of values that may each break a rule."""
+        if items * self.weight > _EXPLAINED_COST:
+            return [] if self._validator.is_valid(document) else [((), "the keys break a rule across keys")]
+        return list(map(library.describe, itertools.islice(self._validator.iter_errors(document), limits.FINDINGS)))
+
+    def _explain(self, value: object, text: str) -> str:
+        if not isinstance(value, str) and text.count(",") * self.weight > _EXPLAINED_COST:
+            return "an item breaks a rule; to learn which one, write the value with fewer items"
+        error = library.first_error(self._validator, value)
+        assert error is not None
+        place, sentence = library.describe(error)
+        return f"at {wording.escape_line_breaks(findings.format_path(place)[:200])}, {sentence}" if place else sentence
+
+
+def _is_too_deep(value: object) -> bool:
+    """The library is recursive, and an overflow of its stack would end the process."""
+    level: list[Any] = [value]
+    for _ in range(key_tree.MAX_DEPTH):
+        children = itertools.chain.from_iterable(one.values() if type(one) is dict else one for one in level)
+        if not (level := [child for child in children if type(child) in {list, dict}]):
+            return False
+    return True
+
+
+class Folder:
+    """The schema of one prefix."""
+
+    def __init__(self, prefix: bytes, schema: Mapping[str, Any]) -> None:
+        self.prefix, self._prepared = prefix, preparation.prepare(schema)
+        self._names = frozenset(_declared_names(self._prepared.schema))
+        self._rules_for_kind = functools.lru_cache(_CACHED)(self._find_rules)
+        self._rules_for_key = functools.lru_cache(_CACHED)(self._find_rules_for_key)
+        self._compiled: dict[str, _Rules] = {}
+
+    def _compile(self, schema: key_tree.Schema) -> _Rules:
+        if (text := repr(schema)) not in self._compiled:
+            if len(self._compiled) >= _CACHED:
+                self._compiled.clear()
+            self._compiled[text] = _Rules(schema)
+        return self._compiled[text]
+
+    def _subschema(self, path: tuple[str, ...]) -> key_tree.Schema:
+        return key_tree.subschema(self._prepared.schema, path, self._accepts_name)
+
+    def _accepts_name(self, schema: key_tree.Schema, name: str) -> bool:
+        return self._compile(schema).accepts_text(name)
+
+    def _find_rules(self, path: tuple[str, ...]) -> _Rules:
+        return self._compile(self._subschema(path))
+
+    def _find_rules_for_key(self, key: bytes) -> _Rules | str:
+        """Return the rules for a key's value, or the problem of its name."""
+        try:
+            path = key[len(self.prefix) :].decode().split("/")
+        except UnicodeDecodeError:
+            return "expected a name in UTF-8"
+        if "" in path or len(path) > key_tree.MAX_DEPTH:
+            return f"expected a name with at most {key_tree.MAX_DEPTH} parts, none of which is empty"
+        if len(key) * self._prepared.name_weight > MAX_COST:
+            return f"the name is too long for its rules (limit {MAX_COST // self._prepared.name_weight} bytes)"
+        if not self._prepared.name_weight:
+            path = [part if part in self._names else _ANY_NAME for part in path]
+        return self._rules_for_kind(tuple(path))
+
+    def cost(self, key: bytes, value: bytes) -> int:
+        """Return an upper estimate of the work of `problem`."""
+        cost = KEY_COST + len(key) * self._prepared.name_weight
+        rules = self._rules_for_key(key)
+        return cost if isinstance(rules, str) or rules.schema is True else cost + len(value) * rules.weight
+
+    def problem(self, key: bytes, value: bytes, lease: int = 0) -> Problem | None:
+        """Return why a key under the prefix must not have this value, if there is a reason."""
+        if lease and key_names.is_named_after_lease(key.decode(errors="replace"), lease):
+            return None
+        rules = self._rules_for_key(key)
+        if isinstance(rules, str):
+            message = "" if key.endswith(b"/") and not value else rules  # Consul writes such a key for a folder
+        else:
+            message = self._explain_name(key) if rules.schema is False else rules.problem(value)
+        return Problem(upward_keys.format_key(key), message) if message else None
+
+    def _explain_name(self, key: bytes) -> str:
+        path = tuple(key[len(self.prefix) :].decode().split("/"))
+        depth = next(depth for depth in range(len(path)) if self._subschema(path[: depth + 1]) is False)
+        folder = self._subschema(path[:depth])
+        if not preparation.may_be_folder(folder):
+            return f"expected a value at {path[depth - 1]!r}, not a folder (rule `type`)"
+        if not (known := sorted(set(_declared_names(folder, below=False)) - {path[depth]})):
+            return (
+                f"the schema does not allow the name {path[depth]!r} (rule `propertyNames` or `additionalProperties`)"
+            )
+        advice = findings.suggest(path[depth], known, f"expected one of {wording.listing(known, 20)}")
+        return f"unknown name {path[depth]!r} (rule `additionalProperties`); {advice}"
+
+    def problems_across_keys(self, prefix: bytes, values: Mapping[bytes, bytes]) -> Iterator[Problem]:
+        """Yield the problems of a whole folder, which is this one or lies within it. `values` has all keys of that
+        folder, each of which must be valid by itself.
+        """
+        shown = upward_keys.format_key(prefix)
+        rules = self._compile(self._subschema(tuple(prefix[len(self.prefix) :].decode().split("/")[:-1])))
+        texts = {key[len(prefix) :].decode(): value.decode(errors="replace") for key, value in values.items()}
+        size_bytes = sum(len(name) + len(text) for name, text in texts.items())
+        cost = size_bytes * rules.weight if self._prepared.has_conditions else 0
+        if max(cost, sum(itertools.starmap(self.cost, values.items()))) > 2 * MAX_COST:
+            yield Problem(shown, "the keys are too large to be checked together; apply each subfolder separately")
+            return
+        decoded = {}
+        for name, text in key_tree.drop_placeholders(texts).items():
+            own = self._rules_for_key(prefix + name.encode())
+            assert isinstance(own, _Rules)
+            decoded[name] = key_tree.decode_as(text, own.types, own.choices)
+        try:
+            document = key_tree.nest(decoded)
+        except key_tree.ShapeError as error:
+            yield Problem(shown, error.message)
+            return
+        items = sum(text.count(",") + 1 for text in texts.values()) if self._prepared.has_conditions else 0
+        for place, sentence in rules.errors(document, items) if rules.schema is not False else ():
+            yield Problem(upward_keys.format_key(prefix + "".join(f"{part}/" for part in place).encode()), sentence)
+
+
+def _declared_names(schema: key_tree.Schema, *, below: bool = True) -> Iterator[str]:
+    """Yield the names of the properties of a folder, and also those of the folders `below` it."""
+    for name, part in preparation.keys_and_folders(schema):
+        if below or not name:
+            yield from part.get("properties", ())
+
+
+class Schemas:
+    """The schemas of a valid document, whose prefixes do not overlap. A schema is prepared when it is first needed."""
+
+    def __init__(self, document: model.Document | None = None) -> None:
+        self._written = published_keys.schemas(document) if document else {}
+        self.prefixes = tuple(self._written)
+        self._folders: dict[bytes, Folder] = {}
+
+    def folder(self, key: bytes) -> Folder:
+        """Return the schema for a key that starts with one of `prefixes`."""
+        prefix = next(filter(key.startswith, self.prefixes))
+        if prefix not in self._folders:
+            self._folders[prefix] = Folder(prefix, self._written[prefix])
+        return self._folders[prefix]
