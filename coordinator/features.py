@@ -92,6 +92,7 @@ _RUN = AffectedComponents.AGENT | AffectedComponents.WORKER
 _ENCODED_SECRET = r"(?<![$%])\{secret_(url|json):"  # noqa: S105 a pattern for placeholders
 _HOOKS = ("check", "applied", "pre_start", "post_stop", "standby", "synced", "promote", "position")
 _LITERAL_WORD = r"(?<![{$%])\{(?!(files|state|server|address|role|site|active)\})[a-z_]{2,20}\}(?!\})"
+_DNS_NAME = r'"(?!auto")([\w-]+\.)*[A-Za-z][\w-]*"[],}]'
 _RANGE_TO_SUNDAY = r"(?i)(MON|TUE|WED|THU|FRI|SAT|[1-6])-(SUN|0)\b"
 
 # fmt: off
@@ -161,6 +162,8 @@ IN_DOCUMENTS: Final = (
     *parameters(2, "ws", "certificate", "certificate_key"),
     *keys(5, "Server.labels", matching=r'"tiercast\.public":'),
     *keys(5, "Server.interfaces", matching=r': "auto"'),
+    *keys(10, "Server.interfaces", "Server.former", matching=_DNS_NAME),
+    *keys(10, "Site.cluster_address"),
 )
 # fmt: on
 

@@ -40,5 +40,5 @@ def with_control_address(document: model.Document, server: names.ServerName, add
 def _normalize_address(text: str) -> str:
     try:
         return str(ipaddress.ip_address(text))
-    except ValueError:  # found by rule S14
-        return text
+    except ValueError:  # a DNS name, or found by rule S14
+        return text.lower()

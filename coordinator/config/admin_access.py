@@ -67,7 +67,8 @@ def serves_admin_api(web: expansion.PlacedRole, master: names.SiteName | None) -
 
 def announced_urls(expanded: expansion.Expanded, name: names.RoleName) -> tuple[str, ...]:
     """Return the addresses that a web role announces to its clients: those of the web roles of its own site that serve
-    all that it serves. Public addresses follow the addresses within the site, and former addresses come last.
+    all that it serves. Public addresses and the cluster's address follow the addresses within the site, and former
+    addresses come last.
     """
     own, master = expanded.roles.get(name), document_pair.master_site(expanded)
     if own is None:
@@ -85,6 +86,7 @@ def announced_urls(expanded: expansion.Expanded, name: names.RoleName) -> tuple[
             inner.append((one.address, port(one)))
         if public := public_addresses.of_server(server):
             outer.append((public.host.removesuffix("."), public.ports.get(core_params.WS, port(one))))
+        outer += [(address, port(one)) for address in topology.cluster_addresses(expanded.document, one.server)]
         former += [(address, port(one)) for address in expansion.listen_addresses(server, one.interface)[1:]]
     return tuple(dict.fromkeys(f"https://{support_endpoints.Endpoint(*one)}" for one in (*inner, *outer, *former)))
 

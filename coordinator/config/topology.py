@@ -81,6 +81,7 @@ def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
     if len(whole) <= limits.NODE_NAME_CHARACTERS:
         return names.NodeName(whole)
     tail = hashlib.sha256(whole.encode()).hexdigest()[:_TAIL_CHARACTERS]
+    address = address[: limits.NODE_NAME_CHARACTERS // 2]  # only a DNS name is that long
     max_length = limits.NODE_NAME_CHARACTERS - len(address) - _TAIL_CHARACTERS - 2
     return names.NodeName(f"{joined[:max_length]}~{tail}@{address}")
 
@@ -106,6 +107,12 @@ def site_by_server(document: model.Document) -> Mapping[names.ServerName, names.
     return {
         server: site for site, servers in document.structure.items() for server in servers if server in document.servers
     }
+
+
+def cluster_addresses(document: model.Document, server: str) -> tuple[str, ...]:
+    """Return the `cluster_address` that leads to this server, if there is one."""
+    site = document.sites.get(site_by_server(document).get(names.ServerName(server), names.SiteName("")))
+    return (site.cluster_address,) if site is not None and site.cluster_address else ()
 
 
 def servers_of(document: model.Document, site: names.SiteName) -> tuple[names.ServerName, ...]:

@@ -62,6 +62,7 @@ _RULES: tuple[_Rule, ...] = (
     private_sites.check_reachable,
     server_addresses.check_public,
     server_addresses.check_automatic,
+    server_addresses.check_names,
     parameters.check_params,
     parameters.warn_nulls,
     parameters.check_no_token_secrets,

@@ -10,6 +10,7 @@ import contextlib
 
 from coordinator import names
 from coordinator.hop import link
+from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import limits, redaction
 
@@ -37,7 +38,11 @@ async def listen(address: str, port: int, own: link.LocalCredentials) -> Listene
     try:
         return Listener(
             await asyncio.start_server(
-                attend, address, port, ssl=own.server_context, ssl_handshake_timeout=limits.HELLO_S
+                attend,
+                dns_names.listening_address(address),
+                port,
+                ssl=own.server_context,
+                ssl_handshake_timeout=limits.HELLO_S,
             )
         )
     except OSError as error:

@@ -184,6 +184,12 @@ async def connect(host: str, port: int, local_address: str | None = None) -> soc
     return await (_OF_PROCESS.get(None) or Resolver()).connect(host, port, local_address)
 
 
+def last_verified(host: str) -> str:
+    """Return the address at which a name last led to a server of the system, or else the host itself."""
+    own = _OF_PROCESS.get(None)
+    return host if own is None or endpoints.is_address(host) else (*own._last_good(host), host)[0]  # noqa: SLF001 same module
+
+
 def track_handshake(connected: socket.socket) -> contextlib.AbstractContextManager[None]:
     """Return the context for the TLS handshake on a socket from `connect`. The block must fail unless it has verified
     the peer.

@@ -22,7 +22,7 @@ from typing import Protocol
 
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, ticks, unix_socket
-from coordinator.support import connection_errors
+from coordinator.support import connection_errors, dns_names
 from coordinator.trust import connection_limit
 from tiercast import errors
 from tiercast.common import limits, redaction
@@ -289,7 +289,7 @@ async def serve(
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind((address, port))
+        listener.bind((dns_names.listening_address(address), port))
         _listen(listener)
     except OSError as error:
         listener.close()

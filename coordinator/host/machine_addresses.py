@@ -1,13 +1,19 @@
 """Lists the addresses of this machine."""
 
 import array
+import concurrent.futures
+import contextlib
 import errno
 import fcntl
 import ipaddress
 import pathlib
 import socket
 import struct
+import threading
 
+from coordinator.support import dns_names
+
+_LOOKUP_S = 0.5  # the coordinator waits for this lookup, and its store member must stay responsive
 _SIOCGIFCONF = 0x8912  # netdevice(7)
 _LIST = struct.Struct("iP")  # struct ifconf: the size of the buffer, and the buffer
 _ENTRY_BYTES = 16 + struct.calcsize("LLHBBB0L")  # struct ifreq: a name, and a union as large as struct ifmap
@@ -48,8 +54,30 @@ def reaching(listening: str) -> tuple[str, ...]:
     return (*ipv4(), "127.0.0.1") if listening == "0.0.0.0" else (listening,)  # noqa: S104 nothing listens here
 
 
+def find_name_problem(name: str, timeout_s: float | None = None) -> str:
+    """Return why a DNS name does not lead to this machine, or an empty string if it does."""
+    answer: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
+
+    def look_up() -> None:
+        found = []
+        with contextlib.suppress(OSError):
+            found = [str(one[4][0]) for one in socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)]
+        answer.set_result(found)
+
+    threading.Thread(target=look_up, daemon=True).start()
+    try:
+        addresses = answer.result(timeout_s)
+    except TimeoutError:
+        return f"DNS did not answer for {name} in time"
+    if not addresses:
+        return f"{name} does not resolve to an IPv4 address"
+    return "" if any(map(can_listen_on, addresses)) else f"{name} resolves to {addresses[0]}, which is another machine"
+
+
 def can_listen_on(address: str) -> bool:
-    """Return whether a process on this machine can listen on an IP address."""
+    """Return whether an IP address or a DNS name leads to this machine, so that a process can listen there."""
+    if dns_names.is_name(address):
+        return not find_name_problem(address, _LOOKUP_S)
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
             probe.bind((address, 0))

@@ -5,6 +5,7 @@ import msgspec
 from coordinator import role
 from coordinator.config import expansion
 from coordinator.propagation import site_reader
+from coordinator.support import dns_names
 
 
 def from_document(context: role.Context, body: bytes) -> tuple[str, ...]:
@@ -20,4 +21,7 @@ def from_document(context: role.Context, body: bytes) -> tuple[str, ...]:
     placed = expanded.roles.get(context.role)
     if placed is None or placed.server != context.server:
         return ()
-    return expansion.listen_addresses(expanded.document.servers[context.server], placed.interface)[1:]
+    if context.address == dns_names.WILDCARD:  # it covers them
+        return ()
+    former = expansion.listen_addresses(expanded.document.servers[context.server], placed.interface)[1:]
+    return tuple(address for address in former if not dns_names.is_name(address))

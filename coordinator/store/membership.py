@@ -12,6 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import names
+from coordinator.support import dns_names
 from tiercast import errors
 
 TOKEN_BYTES = 8
@@ -65,10 +66,9 @@ def parse_addresses(text: str) -> dict[names.ServerName, str]:
                 f"the entry {word.strip()[:100]!r} in the list of members is malformed or repeated; each "
                 "member must be listed once, as NAME=ADDRESS"
             )
-        try:
-            result[names.ServerName(name)] = str(ipaddress.ip_address(address))
-        except ValueError:
-            raise errors.UsageError(f"the address of {name} is not an IP address: {address[:100]!r}") from None
+        if problem := dns_names.find_problem(address):
+            raise errors.UsageError(f"the address of {name} is invalid: {problem}")
+        result[names.ServerName(name)] = address if dns_names.is_name(address) else str(ipaddress.ip_address(address))
     if len(result) not in {1, 3, 5}:
         raise errors.UsageError(f"a store must have 1, 3 or 5 members, not {len(result)}")
     return result

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import oid
 
 from coordinator import names
+from coordinator.support import dns_names
 from coordinator.trust import peers
 from tiercast import errors
 from tiercast.common import redaction
@@ -159,12 +160,15 @@ def issue_server(
 def issue_https(
     issuer: Issuer, public: bytes, addresses: Sequence[str], host_names: Sequence[str], wall_s: float
 ) -> bytes:
-    """Issue an HTTPS certificate (PEM) for these addresses and host names.
+    """Issue an HTTPS certificate (PEM) for these addresses, which may be DNS names, and host names.
 
     Raises `IdentityError` if the key is not ECDSA P-256, or `ValueError` if an address is invalid.
     """
-    result: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address(address)) for address in addresses]
-    result += [x509.DNSName(name) for name in host_names]
+    host_names = [*host_names, *filter(dns_names.is_name, addresses)]
+    result: list[x509.GeneralName] = [
+        x509.IPAddress(ipaddress.ip_address(address)) for address in addresses if not dns_names.is_name(address)
+    ]
+    result += [x509.DNSName(name) for name in dict.fromkeys(host_names)]
     extensions: _Extensions = [
         (x509.SubjectAlternativeName(result), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH]), False),

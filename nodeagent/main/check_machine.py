@@ -17,6 +17,8 @@ import time
 import msgspec
 
 from coordinator import effects
+from coordinator.host import machine_addresses
+from coordinator.support import dns_names
 from nodeagent.main import join_client
 from tiercast import errors
 from tiercast.common import endpoints, limits, redaction, settings
@@ -101,6 +103,11 @@ def _check_address(address: str | None) -> list[CheckResult]:
                 "pass this machine's address with --address",
             )
         ]
+    if dns_names.is_name(address):
+        if problem := dns_names.find_problem(address) or machine_addresses.find_name_problem(address):
+            return [CheckResult("address", FAIL, problem, "list the addresses of this machine with `ip address`")]
+        ports = (_check_port(dns_names.WILDCARD, port, owner) for port, owner in PORTS.items())
+        return [CheckResult("address", OK, f"{address} resolves to an address of this machine"), *ports]
     if not endpoints.is_address(address) or _try_bind(address, 0) is not None:
         hint = "list the addresses of this machine with `ip address`"
         return [CheckResult("address", FAIL, f"{address} is not an address of this machine", hint)]

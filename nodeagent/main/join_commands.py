@@ -196,7 +196,9 @@ def leave(directory: str | None, *, yes: bool) -> None:
 
 
 @click.command()
-@click.option("--address", default=None, help="The address at which other servers will reach this machine.")
+@click.option(
+    "--address", default=None, help="The DNS name or IP address at which other servers will reach this machine."
+)
 @click.option(
     "--at",
     "place",

@@ -14,6 +14,7 @@ from coordinator import names
 from coordinator.config import expansion, model, topology
 from coordinator.hop import former_addresses
 from coordinator.host import logs
+from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import limits, redaction
 
@@ -78,6 +79,10 @@ class Listeners:
         """
         self._changed = anyio.Event()
         wanted = self._desired()
+        if any(map(dns_names.is_name, wanted)):
+            wanted = (dns_names.WILDCARD,)
+        for address in [address for address in self._open if address not in wanted]:  # first, to free the port
+            await self._open.pop(address).close("the server no longer uses this address")
         candidates, self._followed = wanted[:1] if wanted == self._followed else wanted, wanted
         for address in candidates:
             if address not in self._open:
@@ -85,8 +90,6 @@ class Listeners:
                     self._open[address] = await self._listen(address)
                 except (errors.TiercastError, OSError) as problem:
                     self._report(address, problem, former=address != wanted[0])
-        for address in [address for address in self._open if address not in wanted]:
-            await self._open.pop(address).close("the server no longer uses this address")
         is_listening = all(address in self._open for address in wanted[:1])
         if is_listening:
             self._on_problem("")

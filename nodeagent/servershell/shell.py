@@ -234,6 +234,7 @@ class ServerShell:
             lambda: self.machine.subscriber.ack,
             own_report.PeerInfoProvider(self.machine),
             self._services.serve_peer,
+            self._addresses,
         )
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}

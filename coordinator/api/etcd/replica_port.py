@@ -28,6 +28,7 @@ from coordinator.api.etcd import (
     service,
 )
 from coordinator.propagation.keys import grants, snapshot
+from coordinator.support import dns_names
 from tiercast.common import endpoints
 
 _NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
@@ -82,7 +83,7 @@ class Port:
 
     async def listen(self) -> None:
         """Start listening. Raises `InUseError` if the port cannot be opened."""
-        await self._server.listen(self._own.host, self._own.port, self._relay.server_tls)
+        await self._server.listen(dns_names.listening_address(self._own.host), self._own.port, self._relay.server_tls)
 
     async def close(self) -> None:
         await self._server.close()

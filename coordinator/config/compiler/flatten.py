@@ -505,6 +505,7 @@ class _Flattener:
             former=site.former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",
+            cluster_address=blueprint.field("cluster_address") or "",
         )
 
     def _server(self, server: layout.Server) -> model.Server:

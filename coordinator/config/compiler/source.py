@@ -129,10 +129,10 @@ class SourceServer(model.Server, frozen=True):
 
     interfaces: Annotated[
         Mapping[str, str],
-        describe("The server's IP addresses, by interface name. The addresses may contain variables."),
+        describe("The server's IP addresses or DNS names, by interface name. The addresses may contain variables."),
     ] = {}
     address: Annotated[
-        str | None, describe("The server's IP address. It is short for `interfaces: {lan: ADDRESS}`.")
+        str | None, describe("The server's IP address or DNS name. It is short for `interfaces: {lan: ADDRESS}`.")
     ] = None
     public: Annotated[
         str | PublicAddress | None,
@@ -195,6 +195,13 @@ class SiteTemplate(_Struct, frozen=True):
         describe(
             "The maximum bandwidth for all transfers to and from the site together, in each direction, such as "
             "`256kbit` or `2Mbit`. The default is no limit."
+        ),
+    ] = None
+    cluster_address: Annotated[
+        str | None,
+        describe(
+            "For the master site: a further DNS name or IP address that leads to any of its servers, such as that of a "
+            "load balancer. Their certificates are valid for it, and clients learn it."
         ),
     ] = None
     uplink: Annotated[

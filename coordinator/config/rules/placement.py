@@ -10,11 +10,13 @@ import msgspec
 from coordinator import names
 from coordinator.config import core_params, model, networks
 from coordinator.config.rules import rule_input
+from coordinator.support import dns_names
 from tiercast.api import findings
 from tiercast.common import limits, wording
 
 _MIC_COUNTS = (1, 3, 5)
-_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+_Address = ipaddress.IPv4Address | ipaddress.IPv6Address | str
+"""An IP address, or a DNS name in lower case."""
 
 
 def masters(document: model.Document) -> list[names.SiteName]:
@@ -197,12 +199,14 @@ def check_addresses(judged: rule_input.Scope, collector: findings.Findings) -> N
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)
     valid = list(_addresses(judged.document, collector))
-    mixed = 0 < sum(address.is_loopback for _, address in valid) < len(valid)
+    mixed = 0 < sum(not isinstance(one, str) and one.is_loopback for _, one in valid) < len(valid)
     for path, address in valid:
         where = f"{path[1]} ({path[3]})"
         key = (private.get(names.ServerName(str(path[1])), networks.ROUTED), address)
         if owner.setdefault(key, where) != where:
             collector.error("S14", path, f"the address {address} is already used by {owner[key]}")
+        if isinstance(address, str):
+            continue
         if mixed and address.is_loopback:
             hint = (
                 "give this server an address that the others can reach; to try Tiercast on one machine, use loopback "
@@ -237,7 +241,7 @@ def _normalise_address(text: str) -> str:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        return ""
+        return "" if dns_names.find_problem(text) else text.lower()
     return "" if address.is_loopback or address.is_unspecified or address.is_multicast else str(address)
 
 
@@ -253,16 +257,10 @@ def _addresses(document: model.Document, collector: findings.Findings) -> Iterat
 
 
 def _address(text: str, path: findings.Path, collector: findings.Findings) -> _Address | None:
-    try:
-        return ipaddress.ip_address(text)
-    except ValueError:
-        collector.error(
-            "S14",
-            path,
-            f"{text[:80]!r} is not an IP address",
-            "write an IPv4 or IPv6 address such as 10.1.0.11 or fd00::11; a host name belongs in `public`",
-        )
+    if problem := dns_names.find_problem(text):
+        collector.error("S14", path, problem, "write an address such as 10.1.0.11, fd00::11 or hq.acme.example")
         return None
+    return text.lower() if dns_names.is_name(text) else ipaddress.ip_address(text)
 
 
 def check_domains(judged: rule_input.Scope, collector: findings.Findings) -> None:

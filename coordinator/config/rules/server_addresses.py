@@ -1,4 +1,4 @@
-"""Static rules for a server's `public` address and for the address `auto` (rule S14)."""
+"""Static rules for a server's `public` address, for the address `auto` and for DNS names (rule S14)."""
 
 from collections.abc import Iterator
 
@@ -14,6 +14,7 @@ from coordinator.config import (
     topology,
 )
 from coordinator.config.rules import rule_input
+from coordinator.support import dns_names
 from tiercast.api import findings
 
 
@@ -40,6 +41,26 @@ def check_public(scope: rule_input.Scope, collector: findings.Findings) -> None:
                     f"address {host} with port {port}",
                     "forward a separate outside port to each coordinator, and write it as HOST:PORT",
                 )
+
+
+def check_names(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check the `cluster_address`, and that no instance of a standby group has a DNS name as its address."""
+    for name, site in scope.document.sites.items():
+        if site.cluster_address:
+            problem = dns_names.find_problem(site.cluster_address)
+            if site.type == "communication":
+                problem = f"only the master site can have a `cluster_address`, and {name} is not the master site"
+            if problem:
+                collector.error("S14", ("sites", name, "cluster_address"), problem)
+    for placed in (*expansion.programs(scope.expanded), *scope.expanded.seconds):
+        if placed.lease and placed.server is not None and dns_names.is_name(placed.address):
+            message = (
+                f"{placed.server} cannot have the DNS name {placed.address} here, because the instances of "
+                f"{placed.name} connect to each other without a certificate, so an outdated DNS answer could make "
+                "one follow the wrong server"
+            )
+            hint = f"give {placed.name} an interface with an IP address"
+            collector.error("S14", ("servers", placed.server, "interfaces", placed.interface), message, hint)
 
 
 def check_automatic(scope: rule_input.Scope, collector: findings.Findings) -> None:

@@ -10,7 +10,7 @@ import msgspec
 from cryptography import exceptions, x509
 
 from coordinator import names
-from coordinator.config import model, public_addresses
+from coordinator.config import model, public_addresses, topology
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.propagation.parent import children
@@ -68,19 +68,23 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
 
 
 def addresses(document: model.Document, server: str) -> tuple[str, ...]:
-    """Return all addresses of the server, including former ones, so that clients can use any address at which it
+    """Return all IP addresses of the server, including former ones, so that clients can use any address at which it
     responds.
     """
+    return tuple(filter(endpoints.is_address, _hosts(document, server)))
+
+
+def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
+    """Return all DNS names under which clients reach the server."""
+    hosts = () if document is None else _hosts(document, server)
+    return tuple(host for host in hosts if not endpoints.is_address(host) and host != model.AUTO)
+
+
+def _hosts(document: model.Document, server: str) -> tuple[str, ...]:
     known = document.servers.get(names.ServerName(server))
     if known is None:
         return ()
     former = (address for some in known.former.values() for address in some)
     public = public_addresses.of_server(known)
-    listed = dict.fromkeys((*known.interfaces.values(), *former, "" if public is None else public.host))
-    return tuple(filter(endpoints.is_address, listed))
-
-
-def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
-    """Return the server's public DNS name, if it has one."""
-    public = None if document is None else public_addresses.of_server(document.servers.get(names.ServerName(server)))
-    return () if public is None or endpoints.is_address(public.host) else (public.host.removesuffix("."),)
+    outer = (*([public.host.removesuffix(".")] if public else []), *topology.cluster_addresses(document, server))
+    return tuple(dict.fromkeys((*known.interfaces.values(), *former, *outer)))

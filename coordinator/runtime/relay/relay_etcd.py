@@ -93,7 +93,8 @@ class RelayEtcd:
             forwarded_writes.Forwarder(upward, self._leader, functools.partial(self._tls, as_client=True)),
             functools.partial(self._tls, as_client=False),
         )
-        server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
+        own = endpoints.Endpoint(self._context.dns_name or self._context.address, port)
+        server = replica_port.Port(reads, surroundings, own)
         self._usage = port_usage.PortUsage(server.measure, self._context.changed)
         layout = settings.ServerDirectoryLayout(self._context.server_directory)
         try:

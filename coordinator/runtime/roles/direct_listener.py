@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from coordinator import names, role
 from coordinator.api.direct import leader, server, standby
-from coordinator.config import core_params, expansion, model, public_addresses
+from coordinator.config import core_params, expansion, model, public_addresses, topology
 from coordinator.host import machine_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import limit_usage, streams
@@ -27,7 +27,7 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
     ctx, turns = served.ctx, itertools.count()
 
     def own_endpoints() -> _Endpoints:
-        return _endpoints_of(ctx.state.document.servers.get(context.server), context.address, port, active=True)
+        return _own_endpoints(ctx.state.document, context, port, active=True)
 
     def list_endpoints() -> _Endpoints:
         if ctx.recovery or not isinstance(ctx.store, store_port.External):
@@ -74,7 +74,7 @@ class StandbyListener:
     ) -> None:
         def own_endpoints() -> _Endpoints:
             document = site_reader.read(context.view().body, context.server).document
-            return _endpoints_of(document.servers.get(context.server), context.address, port, active=False)
+            return _own_endpoints(document, context, port, active=False)
 
         self._backend = standby.Standby(store, context.clock)
         self.server = server.Server(self._backend, _tls(context, own_endpoints, keys))
@@ -102,6 +102,13 @@ class StandbyListener:
     def _measure(self) -> tuple[limit_usage.Usage, ...]:
         now = self._context.clock.monotonic()
         return *limit_usage.measure_clients(self._backend, now), *self.server.measure()
+
+
+def _own_endpoints(document: model.Document, context: role.Context, port: int, *, active: bool) -> _Endpoints:
+    address = context.dns_name or context.address
+    own = _endpoints_of(document.servers.get(context.server), address, port, active=active)
+    shared = topology.cluster_addresses(document, context.server) if active else ()
+    return *own, *(kv.Endpoint(host=host, port=port, active=active) for host in shared)
 
 
 def _endpoints_of(entry: model.Server | None, address: str, port: int, *, active: bool) -> _Endpoints:

@@ -16,7 +16,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import role
-from coordinator.config import core_params
+from coordinator.config import core_params, topology
 from coordinator.host import logs, machine_addresses
 from coordinator.mic import service
 from coordinator.mic.kv import limit_usage
@@ -144,11 +144,15 @@ class _MemberPort:
         context, wall = self._context, self._context.clock.wall()
         if self._served is None:
             keys, roots, body = self._member.authority_keys(), self._member.local_state.own.roots, context.view().body
-            members = etcd_relay.etcd_endpoints(site_reader.read(body, site_reader.NO_SERVER)) if body else {}
+            expanded = site_reader.read(body, site_reader.NO_SERVER) if body else None
         else:
             keys, state = self._served.ctx.deps.authority, self._served.ctx.state
-            roots, members = state.content.trust.content.roots, etcd_relay.etcd_endpoints(state.expanded)
-        addresses = sorted({*machine_addresses.reaching(context.address), *(one.host for one in members.values())})
+            roots, expanded = state.content.trust.content.roots, state.expanded
+        members = {} if expanded is None else etcd_relay.etcd_endpoints(expanded)
+        shared = () if expanded is None else topology.cluster_addresses(expanded.document, context.server)
+        addresses = sorted(
+            {*machine_addresses.reaching(context.address), *shared, *(one.host for one in members.values())}
+        )
         names = sorted({context.server, "localhost", *members})
         subject = keys.number, addresses, names
         if self._issued is None or self._issued[0] != subject or wall - self._issued[1] > RENEWED_S:

@@ -21,6 +21,7 @@ import anyio.abc
 
 from coordinator import names, role
 from coordinator.config import core_params, expansion
+from coordinator.hop import resolver
 from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state, takeover
 from coordinator.store import port
@@ -76,7 +77,9 @@ class LeaderLocator:
             if stored_state is not None and admission is not None:
                 endpoint = etcd_endpoints(stored_state.expanded).get(admission.content.name)
             self._known = holder, target.mod_revision, endpoint
-        return self._known[2]
+        # A verified address also works during an outage of DNS, and does not lead a proxy back to itself.
+        known = self._known[2]
+        return None if known is None else endpoints.Endpoint(resolver.last_verified(known.host), known.port)
 
     async def wait(self, timeout_s: float) -> None:
         """Wait until the active coordinator may have changed, for at most `timeout_s`."""

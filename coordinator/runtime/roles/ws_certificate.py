@@ -84,8 +84,8 @@ class CertificateManager:
 
     @property
     def addresses(self) -> list[str]:
-        """Return this server's addresses, according to the document that it has accepted. For the address `auto`, only
-        a server that issues its own certificate can list the addresses that it has now.
+        """Return this server's addresses, according to the document that it has accepted. For `auto` or a DNS name,
+        only a server that issues its own certificate can list the addresses that it has now.
         """
         document = accepted_document(self._context)
         known = () if document is None else ws_certificate.addresses(document, self._context.server)

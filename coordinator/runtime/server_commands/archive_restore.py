@@ -24,6 +24,7 @@ from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime.server_commands import bootstrap, key_backup
 from coordinator.runtime.store import adoption, files, handover, isolated_copy, recovery
 from coordinator.store import commands
+from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.api import backups
 from tiercast.common import clock, settings, wording
@@ -188,7 +189,7 @@ def _restored_server_address(given: str, server: model.Server) -> str:
     except errors.UsageError as error:
         if given:
             raise
-        if not (public_addresses.of_server(server) and len(own) == 1):
+        if dns_names.is_name(address) or not (public_addresses.of_server(server) and len(own) == 1):
             raise errors.UsageError(
                 f"the lost server's address {error.message}",
                 hint="give this machine that address, or choose a new address with --address; to test the backup "

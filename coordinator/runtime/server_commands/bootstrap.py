@@ -11,11 +11,12 @@ import msgspec
 from coordinator import effects, names
 from coordinator.config import expansion, initial_document, model, validation
 from coordinator.hop import ledger
-from coordinator.host import disk, role_types, staging
+from coordinator.host import disk, machine_addresses, role_types, staging
 from coordinator.mic.state import bootstrap
 from coordinator.propagation import mirror
 from coordinator.runtime.store import engine
 from coordinator.store.backends.etcd import access
+from coordinator.support import dns_names
 from coordinator.trust import authority, tokens
 from tiercast import errors
 from tiercast.common import limits, settings
@@ -109,12 +110,16 @@ def basic_document(wanted: FirstServerOptions) -> model.Document:
 
 def check_address_and_ports(address: str, ports: tuple[int, ...] = PORTS) -> None:
     """Raise `UsageError` if the address is not local, or `InUseError` if one of the required ports is in use."""
+    if dns_names.is_name(address) and (reason := machine_addresses.find_name_problem(address)):
+        raise errors.UsageError(reason, hint="point the name at one of the addresses that `ip address` lists")
     for port in ports:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                probe.bind((expansion.ANY_ADDRESS if address == model.AUTO else address, port))
+                probe.bind(
+                    (expansion.ANY_ADDRESS if address == model.AUTO else dns_names.listening_address(address), port)
+                )
             except OSError as problem:
                 raise _bind_error(problem, address, port) from problem
 

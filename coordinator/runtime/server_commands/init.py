@@ -1,5 +1,6 @@
 """The `tiercast server init` command, registered in the entry-point group `tiercast.server`."""
 
+import ipaddress
 import os
 import pathlib
 import socket
@@ -32,8 +33,9 @@ def _check_writable(path: pathlib.Path) -> None:
     "--address",
     default=None,
     help=(
-        "Address at which other servers reach this machine [default: its only address]. With `auto`, the system stays "
-        "a single server, which listens on all IPv4 addresses, whatever they are."
+        "DNS name or IP address at which other servers reach this machine [default: its only IP address]. A name is "
+        "recommended, because it survives a change of the IP address. With `auto`, the system stays a single server, "
+        "which listens on all IPv4 addresses, whatever they are."
     ),
 )
 @click.option(
@@ -135,6 +137,8 @@ def init(  # noqa: PLR0913 one parameter per option
         click.echo(f"the coordinator will keep its store in {etcd_access.address}", err=True)
     click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)
     click.echo(f"this machine is the server {name} of the site {site}, with the address {address}", err=True)
+    if endpoints.is_address(address) and not ipaddress.ip_address(address).is_loopback:
+        click.echo("note: if this address can change, give the server a DNS name before other sites join", err=True)
     if now:
         _install_and_wait(layout, path, context or name)
     _print_next_steps(layout, is_running=now)

@@ -9,8 +9,9 @@ import click
 
 from coordinator.host import passphrase_option
 from coordinator.runtime.server_commands import recovery_options
+from coordinator.support import dns_names
 from tiercast import errors
-from tiercast.common import endpoints, settings
+from tiercast.common import settings
 
 
 @click.command()
@@ -22,7 +23,7 @@ from tiercast.common import endpoints, settings
     "--address",
     default="",
     metavar="ADDRESS",
-    help="Give the server this IP address, if this machine does not have the address of the lost one.",
+    help="Give the server this IP address or DNS name, if this machine does not have the address of the lost one.",
 )
 @click.option(
     "--isolated",
@@ -59,8 +60,10 @@ def restore(  # noqa: PLR0913 one parameter per option
     """
     from coordinator.runtime.server_commands import archive_restore  # noqa: PLC0415 heavy, and only this needs it
 
-    if address and not endpoints.is_address(address):
-        raise errors.UsageError(f"--address: {address[:80]!r} is not an IP address")
+    if address and (problem := dns_names.find_problem(address)):
+        raise errors.UsageError(f"--address: {problem}")
+    if isolated and dns_names.is_name(address):
+        raise errors.UsageError("an isolated copy needs an IP address, because clients may know a DNS name")
     if isolated and (supersede or revision is not None):
         raise errors.UsageError(f"--isolated cannot be combined with {'--supersede' if supersede else '--revision'}")
     layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)

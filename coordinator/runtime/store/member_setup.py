@@ -16,6 +16,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, names
+from coordinator.hop import resolver
 from coordinator.mic.state import bootstrap
 from coordinator.runtime import server_state
 from coordinator.store import membership
@@ -139,6 +140,8 @@ def group_settings(
         lambda: local_state.own.client,
         _make_peer_identifier(local_state, {member_id.server: member_id.member for member_id in member_ids}, clock),
         lambda: sum(entry.startswith(signing.REVOKED_KEY_PREFIX) for entry in local_state.own.revoked),
+        connect=resolver.connect,
+        track_handshake=resolver.track_handshake,
     )
 
 

@@ -29,6 +29,7 @@ from coordinator.runtime.store import artifact_copy, copies, engine, handover, n
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal
+from coordinator.support import dns_names
 from coordinator.trust import authority, sealing
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
@@ -180,7 +181,7 @@ class StoreReceiver:
                 member_ids = moves.MOVE.decode(item.value).new_members
                 if len(member_ids) > 1 and not obstacle:
                     try:
-                        if listening is None and not self._has_lost_member_address():
+                        if listening is None and not self._does_member_answer_probes():
                             listening = await probe.listen(self._order.address, limits.PORT_RAFT, self._here.own)
                         await self._check_connectivity(member_ids)
                     except errors.TiercastError as problem:
@@ -194,11 +195,14 @@ class StoreReceiver:
         if listening is not None:
             listening.close()
 
-    def _has_lost_member_address(self) -> bool:
-        """Return whether the machine lacks the address of its current member, which then listens on the new one."""
+    def _does_member_answer_probes(self) -> bool:
+        """Return whether the current member has the Raft port of the new address. That is so if the machine has lost
+        the member's address, or if one of the two addresses is a DNS name.
+        """
         members = filter(None, map(membership.parse_member, self._taker.position.members))
         own = (one.address for one in members if one.server == self._here.identity.server_id)
-        return not all(map(machine_addresses.can_listen_on, own))
+        is_named = dns_names.is_name(self._order.address)
+        return any(is_named or dns_names.is_name(one) or not machine_addresses.can_listen_on(one) for one in own)
 
     async def _check_connectivity(self, member_ids: tuple[membership.MemberId, ...]) -> None:
         """Check the connection to each other new member. Raises `UnreachableError` if a member does not respond,

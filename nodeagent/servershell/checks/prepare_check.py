@@ -16,6 +16,7 @@ from coordinator import names, role
 from coordinator.config import expansion
 from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
+from coordinator.support import dns_names
 from nodeagent.supervision import orphans, port_holders, role_errors
 from tiercast.common import redaction
 
@@ -117,11 +118,12 @@ def _port_problem(placed: expansion.PlacedRole, port: int, ports_in_use: set[tup
     """Return why a role cannot listen on a port, unless a running role holds that port. A program may listen on all
     addresses, and then holds its port at a new address too.
     """
-    if (placed.address, port) in ports_in_use:
+    is_used = any(used == port for _, used in ports_in_use)
+    if (placed.address, port) in ports_in_use or (is_used and dns_names.is_name(placed.address)):
         return None
     is_program = placed.type == "process"
     reason = bind_problem(placed.address, port, for_program=is_program)
-    if reason is None or all(used != port for _, used in ports_in_use):
+    if reason is None or not is_used:
         return reason
     return None if bind_problem(_UNUSED_ADDRESS, port, for_program=is_program) == reason else reason
 
@@ -130,7 +132,7 @@ def _is_held_by_own_program(workers: pathlib.Path, placed: expansion.PlacedRole,
     """Return whether the role's running program listens on a port, which no probe of that program needs to name."""
     directories = (one for one in workers.glob("*") if orphans.recorded_processes(one, placed.name))
     processes = (process for one in directories for process in orphans.find_processes(one, placed.name))
-    return port_holders.is_held_by(processes, placed.address, port)
+    return port_holders.is_held_by(processes, dns_names.listening_address(placed.address), port)
 
 
 def _endpoints(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:
@@ -154,7 +156,7 @@ def bind_problem(address: str, port: int, *, for_program: bool = False) -> str |
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.bind((address, port))
+            probe.bind((dns_names.listening_address(address), port))
             probe.listen(1)
     except PermissionError as denied:  # as at its start: a program may have a privilege that the server agent lacks
         return None if for_program else redaction.reason(denied)

@@ -24,6 +24,7 @@ from coordinator.config import exec_policy, model, topology
 from coordinator.host import logs, machine_addresses
 from coordinator.propagation import operations, site_reader
 from coordinator.propagation.protocol import exec_orders
+from coordinator.support import dns_names
 from nodeagent.servershell import core
 from nodeagent.servershell.requests import (
     exec_command,
@@ -209,7 +210,8 @@ class ExecRequests:
         """Connect to a port of this server."""
         need = exec_policy.SessionNeeds(port=order.port)
         terms = self._admit(order.ticket, need)
-        addresses = machine_addresses.ipv4() if model.AUTO in terms.addresses else ()
+        is_variable = any(one == model.AUTO or dns_names.is_name(one) for one in terms.addresses)
+        addresses = machine_addresses.ipv4() if is_variable else ()
         connected = await exec_port.connect((*terms.addresses, *addresses), order.port)
         session = exec_port.Connection(half_close=order.half_close)
         self._begin(order.ticket, session, terms, need, functools.partial(session.run, connected))

@@ -12,7 +12,7 @@ server can ask to follow the state of this server's programs (`services.service_
 
 import contextlib
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Literal, Protocol, TypeAlias, TypeVar
 
 import anyio
@@ -24,6 +24,7 @@ from coordinator.hop import driver, link, streams
 from coordinator.propagation import revision_package, role_states
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import by_application, messages, restarts
+from coordinator.support import dns_names
 from coordinator.trust import peers as peers_
 from nodeagent.servershell.restarts import rotation
 from tiercast import errors
@@ -57,6 +58,8 @@ class Report(State, frozen=True):
 
     applications: Mapping[str, State] = {}
     """The state of each application, if the server has several."""
+    own_names: tuple[str, ...] = ()
+    """The DNS names of the server in lower case, by which a peer notices that an outdated DNS answer has misled it."""
 
     def state_for(self, application: str) -> State:
         """Return the state of an application, or of the whole server if `application` is empty. Only the state of the
@@ -111,8 +114,9 @@ class Listener:
         ack: Callable[[], messages.AckState | None],
         agent: Agent | None = None,
         serve_watch: Callable[[streams.Stream, bytes], Awaitable[None]] | None = None,
+        addresses: Callable[[], Iterable[str]] = tuple,
     ) -> None:
-        self._serve_watch = serve_watch
+        self._serve_watch, self._addresses = serve_watch, addresses
         self._own, self._ack, self._agent = own, ack, agent
 
     async def attend(self, connected: socket.socket, until: float) -> None:
@@ -146,7 +150,8 @@ class Listener:
                 target=agent.target,
                 progress=progress,
             )
-        return Report(*msgspec.structs.astuple(states.pop("")), applications=states)  # type: ignore[misc]  # the fields of `State`
+        own_names = tuple(address.lower() for address in self._addresses() if dns_names.is_name(address))
+        return Report(*msgspec.structs.astuple(states.pop("")), applications=states, own_names=own_names)  # type: ignore[misc]  # the fields of `State`
 
 
 def _of_ack(ack: messages.AckState | None) -> State:
@@ -170,7 +175,9 @@ async def fetch_peer_states(
 
     async def ask_one(key: _Key) -> None:
         with contextlib.suppress(*PROBLEMS), contextlib.closing(await dial(env, addresses[key])) as stream:
-            result[key] = _REPORT.decode(await stream.receive()).state_for(application)
+            report = _REPORT.decode(await stream.receive())
+            if not dns_names.is_name(addresses[key]) or addresses[key].lower() in report.own_names:
+                result[key] = report.state_for(application)
 
     with anyio.move_on_after(RESPONSE_S):
         async with anyio.create_task_group() as tasks:

@@ -60,6 +60,7 @@ KEYS = {
     "Site": {
         "description": ("a branch",),
         "bandwidth": ("2Mbit",),
+        "cluster_address": "only the master site can have it, and it changes only certificates",
         **_all(OMITTED, "window labels"),
         **_all(STEP, "like type domains timezone network names variables servers roles uplink"),
         **_all(UNUSED, "heartbeat exec structure former new"),

@@ -14,10 +14,9 @@ from coordinator.cli import session, sources
 from coordinator.cli.output import document_text
 from coordinator.config import core_params, document_pair, equivalence, expansion, model, redundancy, topology
 from coordinator.config.reading import section_index
-from coordinator.support import name_lists
+from coordinator.support import dns_names, name_lists
 from tiercast import errors
 from tiercast.api import base
-from tiercast.common import endpoints
 from tiercast.connection import api_client
 
 FILE = "system.yaml"
@@ -53,11 +52,13 @@ def _parse(wanted: str, document: model.Document) -> Mapping[names.ServerName, s
         word, _, address = entry.partition("=")
         name = names.ServerName(word)
         known = topology.placement_of(document, name)
-        if not name or name in result or not (endpoints.is_address(address) or (known and not address)):
+        if not name or name in result or not (address or known):
             raise errors.UsageError(
-                f"{entry[:80]!r} must have the form NAME=ADDRESS, with a server's name and its IP address",
+                f"{entry[:80]!r} must have the form NAME=ADDRESS, with a server's name and its IP address or DNS name",
                 hint=f"give each server once, as in {_EXAMPLE}",
             )
+        if address and (problem := dns_names.find_problem(address)):
+            raise errors.UsageError(f"the address of {name} is invalid: {problem}", hint=f"write {_EXAMPLE}")
         if known and known.site != master:
             raise errors.UsageError(f"{name} is on the site {known.site}, but a coordinator must be on {master}")
         if known and address not in {"", known.control_address}:

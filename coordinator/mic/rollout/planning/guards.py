@@ -22,6 +22,7 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, shared_windows, windows
 from coordinator.mic.rollout.tracks import composition, request, routing
 from coordinator.mic.state import rollout_record
+from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import wording
 
@@ -367,9 +368,10 @@ def _check_coordinator_address(ctx: context.RequestContext, proposal: request.Pr
         return
     current, wanted = expansion.control_address(old), expansion.control_address(new)
     if wanted not in {current, model.AUTO} and not ctx.deps.can_listen_on(wanted):
+        remedy = f"point {wanted} at" if dns_names.is_name(wanted) else f"add {wanted} to"
         raise errors.RefusedError(
             f"the change gives the coordinator's server {server} the address {wanted}, which its machine does not have",
-            hint=f"add {wanted} to the machine first, or apply a document in which {server} keeps {current}",
+            hint=f"{remedy} the machine first, or apply a document in which {server} keeps {current}",
         )
 
 

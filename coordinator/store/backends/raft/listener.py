@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coordinator.store.backends import silence
-from coordinator.support import connection_errors, tcp
+from coordinator.support import connection_errors, dns_names, tcp
 from coordinator.trust import connection_limit
 from tiercast.common import limits
 
@@ -39,6 +39,7 @@ class Listener:
         is not available.
         """
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        address = dns_names.listening_address(address[0]), address[1]
         self._listener = socket.create_server(address, family=family, backlog=limits.LISTEN_BACKLOG)
         self._context = context
         self._protocol_factory = protocol_factory

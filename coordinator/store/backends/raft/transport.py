@@ -16,11 +16,13 @@ Invariants:
 """
 
 import asyncio
+import contextlib
 import errno
 import itertools
+import socket
 import ssl
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Final, Protocol
 
 import msgspec
@@ -29,7 +31,7 @@ from coordinator import effects, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import listener, messages, peer_connection
-from coordinator.support import connection_errors, renamed_fields, tcp
+from coordinator.support import connection_errors, dns_names, renamed_fields, tcp
 from tiercast import errors
 from tiercast.common import limits
 
@@ -82,6 +84,10 @@ class GroupSettings(msgspec.Struct, frozen=True):
     """Returns the hosts at which the members are meant to be now. A member that has lost its own address listens on
     one of them, and is dialled there, until the store moves to a group with the new address.
     """
+    connect: Callable[[str, int], Awaitable[socket.socket]] | None = None
+    """Connects to a member whose address is a DNS name."""
+    track_handshake: Callable[[socket.socket], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
+    """Encloses the verification of the member on a socket from `connect`, to learn whether the name led to it."""
 
 
 class Events(Protocol):
@@ -252,17 +258,14 @@ class Transport:
             await asyncio.sleep(self._random.uniform(BACKOFF_MIN_S, BACKOFF_MAX_S))
 
     async def _run_connection(self, other: str, outgoing: "SendQueue", address: tuple[str, int]) -> None:
-        (host, port), context = address, self._group.client_context()
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(
-                sock=await tcp.connect(host, port), ssl=context, server_hostname=""
-            )
+            if self._group.connect is not None and dns_names.is_name(address[0]):
+                connected = await self._group.connect(*address)
+                with self._group.track_handshake(connected):
+                    reader, writer = await self._verify_member(other, outgoing, connected)
+            else:
+                reader, writer = await self._verify_member(other, outgoing, await tcp.connect(*address))
         try:
-            silence.set_dead_peer_timeout(writer.get_extra_info("socket"))
-            tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
-            outgoing.certificate = tls.getpeercert(binary_form=True)
-            if self.identify(outgoing.certificate) != other:
-                raise errors.IdentityError(f"a different member responds at the address of store member {other}")
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
             _write(writer, peer_connection.LAST, _ENCODER.encode(self._greeting()))
             outgoing.open()
@@ -277,6 +280,21 @@ class Transport:
                 await asyncio.gather(closed, return_exceptions=True)
         finally:
             writer.transport.abort()
+
+    async def _verify_member(
+        self, other: str, outgoing: "SendQueue", connected: socket.socket
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        context = self._group.client_context()
+        reader, writer = await asyncio.open_connection(sock=connected, ssl=context, server_hostname="")
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(writer.transport.abort)
+            silence.set_dead_peer_timeout(writer.get_extra_info("socket"))
+            tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
+            outgoing.certificate = tls.getpeercert(binary_form=True)
+            if self.identify(outgoing.certificate) != other:
+                raise errors.IdentityError(f"a different member responds at the address of store member {other}")
+            on_failure.pop_all()
+        return reader, writer
 
     # Receiving: `peer_connection.Host`.
 

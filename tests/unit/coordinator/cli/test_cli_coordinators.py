@@ -44,7 +44,7 @@ def test_each_new_server_gets_a_coordinator_and_a_web_role_once_it_is_connected(
     [
         ["c2=10.1.0.12"],
         ["c2,c3"],
-        ["c2=host,c3=10.1.0.13"],
+        ["c2=10.1.0,c3=10.1.0.13"],
         ["c2=10.1.0.12,c2=10.1.0.13"],
         [f"c1=10.1.0.99,{NEW}"],
         [NEW, "system.yaml"],

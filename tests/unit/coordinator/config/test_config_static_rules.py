@@ -127,10 +127,10 @@ BREAKING: list[tuple[str, str, Change]] = [
     ("S13", "roles.ws1.id", put("roles.ws1.id", 0)),
     ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "10.1.0.11")),
     ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "10.1.0.311")),
-    ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "n1.example")),
+    ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "n1..example")),
     ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "127.0.0.1")),
     ("S14", "servers.n1.interfaces.lan", put("servers.n1.interfaces.lan", "0.0.0.0")),
-    ("S14", "servers.n1.former.lan[0]", put("servers.n1.former", {"lan": ["old"]})),
+    ("S14", "servers.n1.former.lan[0]", put("servers.n1.former", {"lan": ["an old one"]})),
     (
         "S14",
         "servers.n2.interfaces.lan",

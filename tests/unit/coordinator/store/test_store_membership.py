@@ -20,7 +20,7 @@ def test_member_id_contains_the_server_and_address() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "c1", "c1=", "=10.0.0.1", "c1=host", "c1=10.0.0.1,c1=10.0.0.2", "c1=10.0.0.1,c2=10.0.0.2"]
+    "text", ["", "c1", "c1=", "=10.0.0.1", "c1=10.0.0", "c1=10.0.0.1,c1=10.0.0.2", "c1=10.0.0.1,c2=10.0.0.2"]
 )
 def test_invalid_member_list_is_rejected(text: str) -> None:
     with pytest.raises(errors.UsageError):

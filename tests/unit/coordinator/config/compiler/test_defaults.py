@@ -212,7 +212,7 @@ def test_domains_that_sites_list_are_subdomains_of_the_master_domain():
         ("roles: {shop: {run_on: all}}", "S05", ("roles", 0)),
         (north(n1={"interfaces": {"lan": "10.2.0.9"}}), "S07", ("address",)),
         (north(n1={"address": "10.1.0.11"}), "S14", ("address",)),
-        (north(n1={"address": "shop.example"}), "S14", ("address",)),
+        (north(n1={"address": "shop.example:80"}), "S14", ("address",)),
     ],
 )
 def test_a_mistake_in_a_server_is_reported_where_it_is_written(change, rule, path):
