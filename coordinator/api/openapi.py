@@ -21,6 +21,7 @@ _ABOUT_QUERY = {
     "find_unused": "Also return the names of the artifacts that no kept revision and no site uses.",
     "application": "The application to which the request is limited.",
     "dry_run": "Validate the request without changing anything.",
+    "time_ms": "The time in milliseconds since 1970.",
     "if_revision": "Make the change only if this is the active revision.",
     "index": "Wait until the response's index is greater than this value.",
     "by_site": (

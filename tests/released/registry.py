@@ -185,6 +185,7 @@ _MSGPACK: dict[str, Any] = {
     "outbox templates": former_prefixes.Record,
     "entry in a key's history": key_history.Entry,
     "deletion in the history of keys": key_history.Deletion,
+    "horizon of the history of keys": key_history.Horizon,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,

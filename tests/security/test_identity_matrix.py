@@ -102,6 +102,8 @@ EXPECTED: dict[Verb, Who] = {
     Verb.KV_ENDPOINTS: Who(V, False, None),
     Verb.KV_USAGE: Who(V, False, False),
     Verb.KV_HISTORY: Who(V, False, None),
+    Verb.KV_PAST: Who(V, False, None),
+    Verb.KV_DROP_HISTORY: Who(A, True, True),
     Verb.KV_PURGE: Who(O, False, True),
     Verb.KV_LEASES: Who(V, False, False),
     Verb.KV_PUT: Who(O, False, True),

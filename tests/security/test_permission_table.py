@@ -96,6 +96,8 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/kv/endpoints"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/usage"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/history"): Permission.VIEWER,
+    ("GET", "/api/admin/v1/kv/past"): Permission.VIEWER,
+    ("POST", "/api/admin/v1/kv/drop-history"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/kv/purge"): Permission.OPERATOR,
     ("GET", "/api/admin/v1/kv/leases"): Permission.VIEWER,
     ("POST", "/api/admin/v1/kv/put"): Permission.OPERATOR,

@@ -8,7 +8,7 @@ import anyio
 import msgspec
 
 from coordinator.config import model
-from coordinator.mic.state import keys
+from coordinator.mic.state import key_history, keys
 from coordinator.store import commands
 from tests.support import conditions, mic_world, people_world, terminal
 from tiercast import errors
@@ -60,10 +60,11 @@ class World(people_world.World):
         await conditions.eventually(lambda: len(self.served.ctx.kv.history.prefixes) == len(prefixes))
 
     async def stored(self):
-        """Return the values of all records, once nothing is left to write."""
+        """Return the values of all records but the horizons, once nothing is left to write."""
         await anyio.wait_all_tasks_blocked()
         await conditions.eventually(lambda: not self.index.backlog)
-        return [item.value for item in (await self.store.scan(keys.KV_HISTORY)).items]
+        items = (await self.store.scan(keys.KV_HISTORY)).items
+        return [item.value for item in items if not item.key.startswith(key_history.HORIZONS)]
 
     async def write_directly(self, *operations):
         return (await self.store.commit(commands.Txn((), operations))).revision

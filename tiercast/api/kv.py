@@ -308,6 +308,40 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[SchemaProblem, ...] = ()
 
 
+class ReadPast(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Asks what a key or, with `prefix`, all keys that start with it were at either a revision or a time."""
+
+    key: str = ""
+    prefix: bool = False
+    revision: int = 0
+    time_ms: int = 0
+    """Milliseconds since 1970."""
+
+
+class Past(msgspec.Struct, frozen=True, kw_only=True):
+    """The keys that were different at `revision`."""
+
+    revision: int
+    entries: tuple[HistoryEntry, ...] = ()
+    """For each key, the `put` that was current, a `delete` if the key did not exist, or a `gap` if that is unknown."""
+    obstacle: str = ""
+    """If the entries may be wrong or incomplete, the reason."""
+    purged: tuple[str, ...] = ()
+    """The keys and prefixes that have been purged since then."""
+
+
+class DropHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Removes the old entries from the histories of the keys with a prefix."""
+
+    prefix: str = ""
+    older_than_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+
+
+class DroppedHistory(msgspec.Struct, frozen=True, kw_only=True):
+    entries: int
+    size_bytes: int
+
+
 class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     prefix: bool = False

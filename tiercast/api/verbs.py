@@ -56,6 +56,8 @@ class Verb(enum.StrEnum):
     KV_ENDPOINTS = "kv.endpoints"
     KV_USAGE = "kv.usage"
     KV_HISTORY = "kv.history"
+    KV_PAST = "kv.past"
+    KV_DROP_HISTORY = "kv.drop-history"
     KV_PURGE = "kv.purge"
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"

@@ -36,6 +36,15 @@ class Slot(msgspec.Struct, frozen=True, order=True, gc=False):
         return len(self.store_key) + len(self.record) + len(self.large_value)
 
     @property
+    def place(self) -> tuple[int, int]:
+        return self.revision, self.step
+
+    @property
+    def time(self) -> float:
+        """When the change was made or, for a late entry, when it was noticed."""
+        return key_history.STAMP.decode(self.record).time
+
+    @property
     def entry(self) -> key_history.Entry:
         entry = key_history.ENTRY.decode(self.record)
         return msgspec.structs.replace(entry, revision=self.revision, value=self.large_value or entry.value)
@@ -114,11 +123,12 @@ class Index:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    def write(self, operation: commands.Put | commands.Delete) -> None:
-        """List a write, which replaces an earlier one of the same store key."""
+    def write(self, operation: commands.Put | commands.Delete, *, keeps_place: bool = False) -> None:
+        """List a write, which replaces an earlier one of the same store key, optionally at that write's place."""
         if not self._writes:
             self.on_work()
-        self._writes.pop(operation.key, None)
+        if not keeps_place:
+            self._writes.pop(operation.key, None)
         self._writes[operation.key] = operation
 
     @property

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from coordinator.mic.keyspace import history_index
+from coordinator.mic.keyspace import history_horizons, history_index
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast import errors
@@ -69,12 +69,15 @@ class Recorder:
 
     def __init__(self, term: int) -> None:
         self.index = history_index.Index(term)
+        self.horizons = history_horizons.Horizons(self.index)
+        self.last_deletion = 0
+        """No key of a user has been deleted after this revision, inside or outside the prefixes."""
         self.prefixes: tuple[bytes, ...] = ()
         """The prefixes of `keys.history`. After a change, `reset` must be called before the next write."""
         self.written = 0
         """The revision of the last transaction that is known to have stored a record."""
         self._revision = 0
-        self._unrecorded: dict[bytes, port.KeyValue] = {}
+        self.unrecorded: dict[bytes, port.KeyValue] = {}
         """The keys that have not changed since their prefix was listed. Their first change saves these values."""
         self._revocations: dict[int, _Revocation] = {}
 
@@ -84,7 +87,7 @@ class Recorder:
 
     def current_entry(self, key: bytes) -> key_history.Entry | None:
         """Return the only entry of a key that has not changed since its prefix was listed."""
-        return None if (item := self._unrecorded.get(key)) is None else _entry_without_author(item, 0.0)
+        return None if (item := self.unrecorded.get(key)) is None else _entry_without_author(item, 0.0)
 
     # --- before a commit ----------------------------------------------------------------------------------------------
 
@@ -137,7 +140,7 @@ class Recorder:
         return keys.kv_lease(put.lease) not in map(_KEY, operations)  # a put with a TTL has not chosen its lease
 
     def _has_history(self, key: bytes) -> bool:
-        return key in self.index.slots or key in self._unrecorded
+        return key in self.index.slots or key in self.unrecorded
 
     @contextlib.contextmanager
     def revoking(self, lease: int, account: str, wall: float) -> Iterator[None]:
@@ -174,7 +177,7 @@ class Recorder:
                 else:
                     stored.append(event.item)
             is_one_put = len(changes) == len(stored) == 1 and stored[0].key.startswith(key_history.ENTRIES)
-            if is_one_put and changes[0].item.key not in self._unrecorded and not changes[0].deleted:
+            if is_one_put and changes[0].item.key not in self.unrecorded and not changes[0].deleted:
                 self.index.insert(stored[0], key_history.ENTRY.decode(stored[0].value))  # the usual case
             else:
                 yield from self._apply_transaction(stored, changes, wall)
@@ -185,7 +188,7 @@ class Recorder:
         for event in changes:
             item = event.item
             deletion = next((one for one in deletions.values() if one.covers(item.key)), None) if deletions else None
-            if (before := self._unrecorded.pop(item.key, None)) is not None:
+            if (before := self.unrecorded.pop(item.key, None)) is not None:
                 self.index.add(_entry_without_author(before, wall))
             if event.deleted:
                 self._add_deletion(item, deletion, wall)
@@ -234,8 +237,11 @@ class Recorder:
         self.index.add(key_history.Entry(item.key, kind, wall, account or "", revision=item.mod_revision))
 
     def _finish_deletion(self, store_key: bytes, deletion: key_history.Deletion) -> Iterator[None]:
-        if deletion.is_purge:
-            for key in self.index.keys_in(deletion.ranges):
+        if deletion.is_purge and (purged := self.index.keys_in(deletion.ranges)):
+            for start, end in deletion.ranges:
+                bounds = start, end or start + b"\0"
+                self.horizons.advance(key_history.Cause.PURGED, bounds, deletion.revision, deletion.time)
+            for key in purged:
                 self.index.remove(slot for slot in self.index.slots.get(key, ()) if slot.revision <= deletion.revision)
                 yield
         self.index.write(commands.Delete(store_key))
@@ -251,7 +257,10 @@ class Recorder:
         `key_leases` contains the leases that puts with a TTL have created.
         """
         stored = [item for item in with_prefix(scan.items, keys.KV_HISTORY) if item.mod_revision > self._revision]
+        if not self._revision:
+            self.horizons.load(with_prefix(stored, key_history.HORIZONS))
         deletions = self._load(stored)[1]
+        self.horizons.follow_prefixes(self.prefixes, self.last_deletion, scan.revision, wall)
         for store_key, deletion in sorted(deletions.items(), key=lambda pair: pair[1].revision):
             for key in self.index.keys_in(deletion.ranges):
                 last = [slot for slot in self.index.slots[key] if slot.revision <= deletion.revision][-1:]
@@ -264,7 +273,7 @@ class Recorder:
                 self._compare(slots, current.pop(key, None), wall)
             elif slots[-1].type is not _Type.GAP:
                 self._add_after(slots[-1], _Type.GAP, wall)
-        self._unrecorded = {key: item for key, item in current.items() if not item.lease or item.lease in key_leases}
+        self.unrecorded = {key: item for key, item in current.items() if not item.lease or item.lease in key_leases}
         self._revision = scan.revision
 
     def _compare(self, slots: list[history_index.Slot], item: port.KeyValue | None, wall: float) -> None:
@@ -300,8 +309,29 @@ class Recorder:
     def remove_outdated(self, wall: float) -> None:
         """Remove the histories that have ended long ago with a deletion, or with the removal of their prefix."""
         for slots in [slots for slots in self.index.slots.values() if slots[-1].type is not _Type.PUT]:
-            if wall - slots[-1].entry.time > limits.KV_HISTORY_DELETED_S:
+            if wall - (last := slots[-1]).time > limits.KV_HISTORY_DELETED_S:
+                self.horizons.note_expiry(self.prefixes, (last.key, last.key + b"\0"), sum(last.place), last.time)
                 self.index.remove(slots)
+        self.horizons.merge_old_purges(self.prefixes, wall)
+
+    def droppable(self, key: bytes, count: int) -> Sequence[history_index.Slot]:
+        """Return those of a key's first `count` entries that are not needed to know its state after them."""
+        if not count or key in self.unrecorded:
+            return ()
+        slots = self.index.slots[key]
+        last, is_whole = slots[count - 1], count == len(slots)
+        if last.step and (key.startswith(self.prefixes) or not is_whole):
+            return slots[: max(count - 2, 0)]
+        return slots[: count - 1 if last.type is _PUT and not is_whole else count]
+
+    def drop(self, slots: Sequence[history_index.Slot]) -> None:
+        """Remove a result of `droppable`. A key that loses all entries is as if its prefix had just been listed."""
+        last = slots[-1]
+        self.index.remove(slots)
+        if last.type is _PUT and last.key not in self.index.slots and last.key.startswith(self.prefixes):
+            self.unrecorded[last.key] = port.KeyValue(
+                last.key, last.entry.value or b"", 0, last.revision, 0, last.lease
+            )
 
 
 def finish(steps: Iterator[None]) -> None:

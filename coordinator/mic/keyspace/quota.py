@@ -192,13 +192,16 @@ class Usage:
                 self._sizes[key] = new
             else:
                 del self._sizes[key]
+                self.history.last_deletion = event.item.mod_revision
             self.size_bytes += new - old
             self.published.count(key, bool(new) - bool(old), new - old)
             self.of_servers.count(key, old, new)
 
     def _reset(self, scan: port.Scan, key_leases: set[int]) -> None:
         items = history_recorder.with_prefix(scan.items, state_keys.KV)
-        self._sizes = {item.key: len(item.key) + len(item.value) for item in items}
+        before, self._sizes = self._sizes, {item.key: len(item.key) + len(item.value) for item in items}
+        if self.is_counted or not self.revision or not before.keys() <= self._sizes.keys():  # events were missed
+            self.history.last_deletion = scan.revision
         self.size_bytes = sum(self._sizes.values())
         self.published = self.by_site(self.published.sites)
         self.of_servers.recount(self._sizes)
@@ -284,7 +287,10 @@ class Usage:
 
     def _no_space_hint(self) -> str:
         if self.history.index.entries:
-            advice = "histories count too, so delete keys with their histories by `tiercast kv del --purge`"
+            advice = (
+                "histories count too; an administrator can free their space, and keep all keys, with "
+                "`tiercast kv drop-history`"
+            )
         else:
             advice = "delete keys, or attach them to leases so that they expire"
         return f"{advice}; configuration changes are not affected"

@@ -1,26 +1,28 @@
-"""Handles the requests that read and purge the histories of users' keys, and performs the I/O for
+"""Handles the requests that read, purge and drop the histories of users' keys, and performs the I/O for
 `keyspace.history_recorder`.
 """
 
 import contextlib
+import itertools
 from typing import Final
 
 import anyio
 import msgspec
 
 from coordinator.host import logs
-from coordinator.mic.keyspace import history_index, history_recorder, key_access, transactions
+from coordinator.mic.keyspace import history_index, history_recorder, history_rewind, key_access, quota, transactions
 from coordinator.mic.kv import operations, replay
 from coordinator.mic.request import context
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import limits
+from tiercast.common import limits, wording
 
 GATHER_S: Final = 0.1  # between small batches of writes, so that frequent changes share a transaction
 AGAIN_S: Final = 1.0
 CLEANUP_S: Final = 3600.0
+SKEW_S: Final = 10.0  # by which a caller's clock may be ahead when it asks for the present
 
 _LOG = logs.Log("mic")
 
@@ -49,6 +51,41 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
         mod_revision=0 if request.prefix else _mod_revision(recorder, key, item),
         entries=tuple(_to_api_entry(entry, request.encoding) for entry in entries),
         next=_format_cursor(page[-1]) if len(page) < len(slots) else "",
+    )
+
+
+async def read_past(ctx: context.RequestContext, caller: context.Caller, request: kv.ReadPast) -> kv.Past:
+    """Return the earlier state of the keys that have changed. Raises `TooLargeError` if there are too many of them,
+    `UsageError` for a moment in the future, and the errors of `read`.
+    """
+    access = operations.Access(ctx, caller)
+    key = (access.prefix if request.prefix else access.key)(request.key, request.encoding, writes=False)
+    time = request.time_ms / 1000 if request.time_ms else None
+    if bool(request.revision) == bool(request.time_ms):
+        raise errors.UsageError("the request must have either a revision or a time")
+    if request.revision > (current := (await ctx.store.scan(keys.LEASE, limit=1)).revision):
+        raise errors.UsageError(f"revision {request.revision} does not exist yet (the store is at {current})")
+    if time is not None and time > ctx.clock.wall() + SKEW_S:
+        now = wording.format_time(ctx.clock.wall())
+        raise errors.UsageError(f"{wording.format_time(time)} is in the future (the time is {now})")
+    await _catch_up(access.space)
+    bounds = key, commands.prefix_end(key) if request.prefix else key + b"\0"
+    moment = history_rewind.Moment(access.space.history, bounds, request.revision, time)
+    access.charge(len(moment.histories))
+    entries, size_bytes, obstacle = [], 0, moment.describe_obstacle()
+    for entry in moment.differences():
+        size_bytes += len(entry.key) + len(entry.value or b"") + operations.EVENT_BYTES
+        if size_bytes > limits.KV_PAGE_BYTES:
+            raise errors.TooLargeError(
+                "too much has changed since then for one transaction", hint="revert one folder at a time"
+            )
+        entries.append(_to_api_entry(entry, request.encoding))
+    purged = (max(one.start, key).decode(errors="backslashreplace") for one in moment.later_purges)
+    return kv.Past(
+        revision=moment.place[0],
+        entries=tuple(entries),
+        obstacle=obstacle,
+        purged=tuple(itertools.islice(purged, limits.KV_PAGE_KEYS)),
     )
 
 
@@ -137,10 +174,32 @@ async def purge(ctx: context.RequestContext, caller: context.Caller, request: kv
     responses = result.responses or await replay.responses(ctx.store, branches.success, result.revision)
     with contextlib.suppress(errors.TiercastError):  # the purge is committed, and any leader will complete it
         await _catch_up(space, result.revision)
-        for _ in range(0, index.backlog, limits.KV_EVENTS_PER_TURN):
-            await _store_batch(ctx, space)
+        await _store_backlog(ctx, space)
     deleted = sum(response.count for response in responses if isinstance(response, port.Deleted))
     return kv.Purged(revision=result.revision, deleted=deleted, entries=entries)
+
+
+async def drop(ctx: context.RequestContext, caller: context.Caller, request: kv.DropHistory) -> kv.DroppedHistory:
+    """Remove old entries of histories, and keep the keys. The audit entry is written first."""
+    access = operations.Access(ctx, caller)
+    space, recorder = access.space, access.space.history
+    prefix = access.prefix(request.prefix, request.encoding, writes=True)
+    await _catch_up(space)
+    bounds, time = (prefix, commands.prefix_end(prefix)), ctx.clock.wall() - request.older_than_s
+    async with ctx.write_lock:
+        detail = f"entries under {prefix.decode(errors='backslashreplace')} up to {wording.format_time(time)}"
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
+    moment, entries, size_bytes = history_rewind.Moment(recorder, bounds, 0, time), 0, 0
+    for number, key in enumerate(moment.histories, 1):
+        if slots := recorder.droppable(key, moment.count_before(recorder.index.slots.get(key, ()))):
+            if not entries:
+                recorder.horizons.advance(key_history.Cause.DROPPED, bounds, moment.place[0], time)
+            entries, size_bytes = entries + len(slots), size_bytes + sum(slot.size_bytes for slot in slots)
+            recorder.drop(slots)
+        if not number % quota.HISTORY_KEYS_PER_TURN:
+            await anyio.sleep(limits.KV_TURN_PAUSE_S)
+    await _store_backlog(ctx, space)
+    return kv.DroppedHistory(entries=entries, size_bytes=size_bytes)
 
 
 # --- background work --------------------------------------------------------------------------------------------------
@@ -186,6 +245,11 @@ async def store_continuously(ctx: context.RequestContext) -> None:
             await anyio.sleep(AGAIN_S)
         if index.backlog < limits.KV_EVENTS_PER_TURN or not ctx.is_writable:
             await anyio.sleep(GATHER_S)
+
+
+async def _store_backlog(ctx: context.RequestContext, space: transactions.Keyspace) -> None:
+    for _ in range(0, space.history.index.backlog, limits.KV_EVENTS_PER_TURN):
+        await _store_batch(ctx, space)
 
 
 async def _store_batch(ctx: context.RequestContext, space: transactions.Keyspace) -> None:

@@ -16,6 +16,7 @@ from coordinator.store import commands, port
 ENTRIES: Final = keys.KV_HISTORY + b"entries/"
 DELETIONS: Final = keys.KV_HISTORY + b"deletions/"
 VALUES: Final = keys.KV_HISTORY + b"values/"
+HORIZONS: Final = keys.KV_HISTORY + b"horizons/"
 INLINE_BYTES: Final = 1024 * 1024  # a larger value has a store key of its own, so that no record is too large
 
 
@@ -60,6 +61,34 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True):
         return any(start <= key < end if end else key == start for start, end in self.ranges)
 
 
+class Cause(enum.StrEnum):
+    LISTED = "listed"
+    DROPPED = "dropped"
+    PURGED = "purged"
+
+
+class Horizon(msgspec.Struct, frozen=True, array_like=True):
+    """Says that the histories of a range of keys may lack whole keys before a revision and before a time."""
+
+    cause: Cause
+    start: bytes
+    end: bytes
+    revision: int
+    time: float
+    seen: int
+    """A revision that the store had reached at `time`."""
+
+
+class Stamp(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The start of an `Entry`, which can be decoded without copying the value."""
+
+    key: bytes
+    type: str
+    time: float
+
+
+HORIZON: Final = msgspec.msgpack.Decoder(Horizon)
+STAMP: Final = msgspec.msgpack.Decoder(Stamp)
 ENTRY: Final = msgspec.msgpack.Decoder(Entry)
 DELETION: Final = msgspec.msgpack.Decoder(Deletion)
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -47,6 +47,7 @@ _OTHER_COMMANDS = {
     "history": f"{__package__}.kv_history:history",
     "revert": f"{__package__}.kv_history:revert",
     "configure": f"{__package__}.kv_configure:configure",
+    "drop-history": f"{__package__}.kv_history:drop_history",
     "send": f"{__package__}.kv_outbox:send",
     "take": f"{__package__}.kv_outbox:take",
 }

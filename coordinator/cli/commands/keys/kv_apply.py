@@ -46,11 +46,7 @@ def apply(source: str, prefix: str, *, prune: bool, **review: Any) -> int:  # no
     desired = {(folder + name).encode(): text.encode() for name, text in texts.items()}
     usage, stored = kv_requests.read_usage(console), kv_changes.read_keys(console, folder)
     _check_names(folder, desired, usage)
-    changes = [
-        kv_changes.Change(key, old, value)
-        for key, value in desired.items()
-        if (old := stored.get(key)) is None or old.data != value or old.lease
-    ]
+    changes = [one for key, new in desired.items() if (one := kv_changes.Change(key, stored.get(key), new)).is_needed]
     others = _without_transient(console, {key: item for key, item in stored.items() if key not in desired}, usage)
     unlisted = [key for key in others if not _is_placeholder(key, others[key], desired)]
     if prune:

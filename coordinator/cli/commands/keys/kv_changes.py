@@ -43,6 +43,10 @@ class Change(NamedTuple):
         return None if self.old is None else self.old.data
 
     @property
+    def is_needed(self) -> bool:
+        return self.old_value != self.new or (self.old is not None and self.old.lease != 0)
+
+    @property
     def revision(self) -> int:
         return 0 if self.old is None else self.old.mod_revision
 
@@ -68,9 +72,9 @@ review_options: Final = options.combine(
 )
 
 
-def read_keys(console: session.Session, prefix: str) -> dict[bytes, kv.Item]:
+def read_keys(console: session.Session, key: str, *, prefix: bool = True) -> dict[bytes, kv.Item]:
     """Return the keys with a prefix, all at one revision."""
-    items = key_requests.read_all_blocking(console.client(), {"key": prefix, "prefix": True}).items
+    items = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix}).items
     return {key_requests.key_bytes(item): item for item in items}
 
 

@@ -1,19 +1,19 @@
-"""Defines `tiercast kv history` and `tiercast kv revert`."""
+"""Defines `tiercast kv history`, `kv revert` and `kv drop-history`."""
 
 import itertools
 import shlex
 from collections.abc import Sequence
+from typing import Any
 
 import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_listing, kv_published, kv_requests
+from coordinator.cli.commands.keys import kv_changes, kv_listing, kv_published, kv_requests, kv_rewind
 from coordinator.cli.output import printing
-from coordinator.host import yes_option
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import limits, wording
+from tiercast.common import durations, key_names, limits, wording
 from tiercast.connection import key_requests
 
 RECENT = 100  # changes of a prefix, unless --limit is given
@@ -46,6 +46,9 @@ def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
         console.say_coloured(printing.table(head, [_row(entry, with_key=prefix) for entry in found.entries]))
     if found.next:
         console.message(f"there are more than {printing.count(limit, 'change')}; raise --limit to see older ones")
+    if prefix and console.terminal and form == "table" and found.entries and (newest := found.entries[0].revision):
+        command = _revert_command(console, key, f"--prefix --to {newest - 1}")
+        console.message(f"to undo a change and all later ones, go to the revision before it: `{command}`")
     if found.recorded and prefix and not found.entries:
         console.message("no changes have been recorded")
     elif not found.recorded or not found.entries:
@@ -69,40 +72,58 @@ def _row(entry: kv.HistoryEntry, *, with_key: bool) -> tuple[str, ...]:
     )
 
 
-@click.command()
-@click.argument("key")
-@click.option(
-    "--to",
-    type=click.IntRange(min=1),
-    metavar="REVISION",
-    help="Write the value of this revision, as shown by `kv history`.",
+@click.command(
+    epilog=options.examples("tiercast kv revert shop/mode", "tiercast kv revert shop/ --prefix --to 2027-01-05T09:00Z")
 )
+@click.argument("key")
+@click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and return all its keys to their state at --to.")
+@click.option("--to", metavar="REVISION|TIME", help="Go back to a revision of `kv history`, to a time, or by 15m.")
 @click.option(
     "--if-revision",
     type=click.IntRange(min=1),
     metavar="N",
     help="Revert only if the key's newest change is still that of revision N.",
 )
-@kv_published.wait_options
-@options.system
-@printing.output_option("plain", "json", "yaml")
-@yes_option.accepted
-def revert(key: str, to: int | None, if_revision: int | None, form: str, *, wait_s: float | None) -> int:
-    """Write a key's previous value again, as a new change.
+@kv_changes.review_options
+def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, **fields: Any) -> int:  # noqa: ANN401 those of `Review`
+    """Write the earlier value of a key, or of all keys with a prefix, as a new change.
 
-    For a deleted key, the command restores the last value. If somebody changes the key after the command has read the
-    history, nothing is written and the exit code is 4. --wait works as for `kv put`.
+    For a deleted key, the command restores the last value. With --prefix or a time, it shows the difference, asks for
+    confirmation, and writes one transaction. If somebody changes a key in the meantime, nothing is written and the exit
+    code is 4. --wait works as for `kv put`.
     """
-    console = session.current()
+    console, review = session.current(), kv_changes.Review(**fields)
+    target = {} if to is None else kv_rewind.parse_target(to, console.clock.wall())
+    if not prefix and "time_ms" not in target:
+        return _revert_key(console, key, target.get("revision"), if_revision, review)
+    if not key:
+        raise errors.UsageError("KEY is empty", hint="name a prefix, or /kv/ for all keys")
+    if not target:
+        raise errors.UsageError("--prefix requires --to", hint=f"run `tiercast kv history {_quote(key)} --prefix`")
+    if if_revision is not None:
+        raise errors.UsageError("--if-revision cannot be used with --prefix or a time")
+    return kv_rewind.rewind(console, key, target, review, prefix=prefix)
+
+
+def _revert_key(
+    console: session.Session, key: str, to: int | None, if_revision: int | None, review: kv_changes.Review
+) -> int:
+    form, wait_s = review.form, review.wait_s
     found = key_requests.read_history_blocking(console.client(), key, limits.KV_HISTORY_ENTRIES, prefix=False)
     if not found.entries:
         raise key_requests.no_history_error(key, found)
     if if_revision not in {None, found.entries[0].revision}:
         raise _changed_error(key)
     target = _previous_value(key, found) if to is None else _value_at(key, found.entries, to)
+    newest = found.entries[0]
+    is_same = bool(found.mod_revision) and newest.type == "put" and newest.data == target.data
+    if review.dry_run:
+        stored = kv_changes.read_keys(console, key, prefix=False).get(key_requests.key_bytes(target))
+        change = kv_changes.Change(key_requests.key_bytes(target), stored, target.data)
+        return kv_changes.review_and_write(console, key, [] if is_same else [change], review)
     if wait_s is not None:
         kv_published.require_published(console, key, wait_s)
-    lease = found.entries[0].lease if target.lease and found.mod_revision else 0
+    lease = newest.lease if target.lease and found.mod_revision else 0
     name = key_requests.to_base64(key_requests.key_bytes(target))
     content = {
         "compare": [{"key": name, "target": "mod", "number": found.mod_revision}],
@@ -113,12 +134,30 @@ def revert(key: str, to: int | None, if_revision: int | None, form: str, *, wait
     if not (done := answer.as_(kv.Done)).succeeded:
         raise _changed_error(key)
     console.message(f"restored the value of revision {target.revision}")
+    if is_same:
+        _warn_of_same_value(console, key, found.entries)
+    code = exits.Exit.CHANGES if review.detailed_exitcode and not is_same else exits.Exit.OK
     if target.lease and not lease:
         console.message("warning: that value had a TTL or a lease, but the key now does not expire")
     if wait_s is not None:
-        return kv_published.await_delivery(console, key, done, wait_s, form)
+        return kv_published.await_delivery(console, key, done, wait_s, form) or code
     console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
-    return exits.Exit.OK
+    return code
+
+
+def _warn_of_same_value(console: session.Session, key: str, entries: Sequence[kv.HistoryEntry]) -> None:
+    console.message("warning: the value has not changed, because the key already had that value")
+    kept = entries[: limits.KV_HISTORY_ENTRIES - 1]  # the revert has displaced the oldest entry of a full history
+    if other := next((one for one in kept if one.type == "put" and one.data != entries[0].data), None):
+        command = _revert_command(console, key, f"--to {other.revision}")
+        console.message(f"  hint: to restore the last different value, run `{command}`")
+
+
+def _revert_command(console: session.Session, key: str, words: str) -> str:
+    """Return a command for the same system as the running one."""
+    system = {"--server": console.server, "--context": console.context}
+    words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
+    return f"tiercast kv revert {_quote(key or key_names.ROOT)} {words}"
 
 
 def _previous_value(key: str, found: kv.History) -> kv.HistoryEntry:
@@ -145,6 +184,30 @@ def _value_at(key: str, entries: Sequence[kv.HistoryEntry], revision: int) -> kv
         f"the history of {_quote(key)} has no value with the revision {revision}",
         hint=f"choose a value from `tiercast kv history {_quote(key)}`",
     )
+
+
+@click.command("drop-history")
+@click.argument("prefix", default="")
+@click.option("--older-than", type=options.Duration(), help="Keep what is needed to revert by this much, such as 7d.")
+@options.yes
+@options.system
+@printing.output_option("plain", "json", "yaml")
+def drop_history(prefix: str, older_than: float | None, form: str, *, yes: bool) -> int:
+    """Free quota by removing the history of all keys, or of the keys with PREFIX.
+
+    The keys keep their values. This needs an administrator, and cannot be undone.
+    """
+    console = session.current()
+    age = f" that is older than {durations.format_duration(older_than)}" if older_than else ""
+    if not yes and not console.confirmed(f"remove all history under {prefix or key_names.ROOT}{age}?"):
+        console.message("nothing was removed")
+        return exits.Exit.INTERRUPTED
+    answer = kv_requests.post(console, "drop-history", {"prefix": prefix, "older_than_s": older_than or 0.0})
+    dropped = answer.as_(kv.DroppedHistory)
+    entries = wording.count(dropped.entries, "history entry", "history entries")
+    summary = f"removed {entries}, which freed {printing.format_size(dropped.size_bytes)}"
+    console.say(printing.format_structured(form, answer.body) or summary)
+    return exits.Exit.OK
 
 
 def _changed_error(key: str) -> errors.ConflictError:

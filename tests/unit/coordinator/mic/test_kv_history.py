@@ -13,7 +13,7 @@ from coordinator.mic.kv import history
 from coordinator.mic.state import key_history, keys
 from coordinator.runtime.store import etcd
 from coordinator.store import commands
-from tests.support import builders, etcd_cluster, history_world, mic_world, people_world
+from tests.support import builders, conditions, etcd_cluster, history_world, mic_world, people_world
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import limits

@@ -1,0 +1,67 @@
+"""Returns keys to an earlier revision or time, for `tiercast kv revert`."""
+
+import datetime as dt
+import re
+import shlex
+from typing import Final
+
+from coordinator.cli import session
+from coordinator.cli.commands.keys import kv_changes, kv_requests
+from tiercast import errors
+from tiercast.api import kv
+from tiercast.common import durations, key_names, wording
+from tiercast.connection import key_requests
+
+_HINT: Final = "write a revision, a time such as 2027-01-05T09:00Z, or how long ago, such as 15m"
+
+
+def parse_target(text: str, wall: float) -> dict[str, int]:
+    """Convert the value of `--to` to a field of `kv.ReadPast`. A time without a zone is local time."""
+    text = text.strip()
+    if re.fullmatch(r"\+?0*[1-9][0-9]{0,14}", text):
+        return {"revision": int(text)}
+    try:
+        if re.match(r"\d{4}-", text):
+            time = dt.datetime.fromisoformat(text.upper()).astimezone().timestamp()
+        else:  # a number without a unit is probably a mistyped revision or time
+            time = wall - durations.parse_seconds(text) if text[-1:].isalpha() else 0.0
+    except (ValueError, OverflowError, OSError, errors.UsageError):
+        time = 0.0
+    if time < 1:
+        raise errors.UsageError(f"invalid value for --to: {text[:40]!r}", hint=_HINT)
+    return {"time_ms": int(time * 1000)}
+
+
+def rewind(
+    console: session.Session, key: str, target: dict[str, int], review: kv_changes.Review, *, prefix: bool
+) -> int:
+    """Return the command's exit code. Raises `RefusedError` unless the earlier state of every key is known."""
+    past = console.client().call(key_requests.get("past", {"key": key, "prefix": prefix, **target})).as_(kv.Past)
+    stored = kv_changes.read_keys(console, key, prefix=prefix)
+    matcher = kv_changes.match_server_keys(kv_requests.read_usage(console))
+    changes, unknown, skipped = [], [], []
+    for entry in past.entries:
+        name = key_requests.key_bytes(entry)
+        old, new = stored.get(name), entry.data if entry.type == "put" else None
+        if entry.lease or (new is None and old is not None and old.lease) or matcher.matching_prefix(name):
+            skipped.append(name)
+        elif entry.type not in {"put", "delete"}:
+            unknown.append(name)
+        elif (change := kv_changes.Change(name, old, new)).is_needed:
+            changes.append(change)
+    causes = [past.obstacle] if past.obstacle else []
+    if unknown:
+        causes.append(f"the history does not show the earlier value of {kv_changes.list_keys(unknown, 100)}")
+    if causes:
+        listing = f"tiercast kv history {shlex.quote(wording.escape_line_breaks(key))}{' --prefix' * prefix}"
+        raise errors.RefusedError(
+            f"nothing was reverted, because {', and '.join(causes)}",
+            hint=f"choose a later moment from `{listing}`, or revert fewer keys",
+        )
+    kv_changes.note_keys(console, skipped, "warning: not reverting {} with a TTL or a lease, or written by a server")
+    if past.purged:
+        names = wording.listing(kv_changes.format_key(name.encode()) for name in past.purged)
+        console.message(f"warning: not restoring what has been purged since then: {names}")
+    if "time_ms" in target:
+        console.message(f"{wording.format_time(target['time_ms'] / 1000)} corresponds to revision {past.revision}")
+    return kv_changes.review_and_write(console, key_names.absolute(key), changes, review)
