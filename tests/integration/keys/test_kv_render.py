@@ -187,6 +187,17 @@ def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
     assert not world.client.get_prefix("services/")
 
 
+def test_a_strict_rendering_suggests_the_closest_prefix_and_still_succeeds(world, tmp_path):
+    world.client.put("teams/checkout/owner", "a")
+    (tmp_path / "t.j2").write_text("{{ keys('teams/chekout/') | length }} {{ dirs('nothing') | length }}")
+    done = world.run("kv", "render", "--strict", str(tmp_path / "t.j2"), str(tmp_path / "out"))
+    assert (done.code, (tmp_path / "out").read_text()) == (0, "0 0")
+    assert done.stderr.splitlines()[:2] == [
+        "note: no key has the prefix /kv/teams/chekout/; did you mean /kv/teams/checkout/?",
+        "note: no key has the prefix /kv/nothing/",
+    ]
+
+
 def test_the_example_of_confd_renders(world, tmp_path):
     page = (manual.DOCS / "how-to" / "convert-from-confd.md").read_text(encoding="utf-8")
     text, script = (re.search(rf"```{kind}\n(.*?)```", page, re.DOTALL)[1] for kind in ("jinja", "sh"))

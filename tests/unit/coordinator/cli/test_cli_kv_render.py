@@ -9,7 +9,7 @@ import stat
 
 import pytest
 
-from coordinator.cli.commands.keys.render import renderer, snapshot, template
+from coordinator.cli.commands.keys.render import renderer, similar_prefix, snapshot, template
 from coordinator.config import planned_services, render_check
 from coordinator.config.compiler import sandbox
 from tests.support import manual, source_documents, terminal
@@ -617,3 +617,22 @@ def test_a_leading_slash_with_a_key_prefix_draws_a_hint(cli):
     result = cli.render("--key-prefix", "/kv//")
     assert (result.exit, "t.j2, line 1" in result.stderr) == (3, True)
     assert "write 'svc/' in the template" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("prefix", "expected"),
+    [
+        ("/kv/apps/shpo/", "/kv/apps/shop/"),
+        ("/kv/aps/shpo/", "/kv/apps/shop/"),
+        ("/kv/apps/shop/limts", "/kv/apps/shop/limits"),
+        ("/kv/apps/queue/", ""),
+        ("/kv/apps/shop/port/", ""),
+    ],
+)
+def test_the_closest_prefix_is_found_beside_a_large_folder(prefix, expected):
+    keys = [*(f"/kv/apps/big/{number:04}" for number in range(500)), "/kv/apps/shop/limits/a", "/kv/apps/shop/port"]
+
+    def list_keys(folder, after):
+        return [key for key in keys if key.startswith(folder) and key > after][:3]
+
+    assert similar_prefix.find(prefix, list_keys) == expected

@@ -95,6 +95,8 @@ class Functions:
         self._reader, self._environment, self._key_prefix = reader, environment, key_prefix
         self._index = key_index.KeyIndex(self._fetch)
         self._results: dict[tuple[str, ...], Any] = {}
+        self.empty_prefixes: dict[str, None] = {}
+        """The prefixes that have matched no key and have caused no warning, in the order of their first use."""
 
     def names(self) -> dict[str, object]:
         return {
@@ -138,6 +140,8 @@ class Functions:
             )
         elif not values and (folder := self._find_etcd_folder(selection)):
             template_warnings.record(f"finds nothing at {selection.name}, but {folder} has keys", _ETCD_HINT)
+        elif not values and selection.prefix:
+            self.empty_prefixes[selection.name] = None
         return values
 
     def _find_etcd_folder(self, selection: snapshot.Selection) -> str:

@@ -22,7 +22,7 @@ import msgspec
 
 from coordinator.cli import exits, session
 from coordinator.cli.commands.keys import kv_programs, user_command
-from coordinator.cli.commands.keys.render import output_file, schedule, snapshot, sources, template
+from coordinator.cli.commands.keys.render import output_file, schedule, similar_prefix, snapshot, sources, template
 from coordinator.host import program_problems, safe_files
 from coordinator.support import syscalls
 from tiercast import errors
@@ -32,6 +32,7 @@ _Result = TypeVar("_Result")
 FILE = "{file}"
 COMMAND_S = 300.0  # a command that hangs must not stop the watch, but a restart by systemd may take 180 s
 _ATTEMPTS = 3  # to read one snapshot; the second attempt starts from the current revision
+_NOTES = 5  # for one rendering, because a loop can read an empty folder for each key
 _OUTPUT_BYTES = 8192  # the end of a failed check's output
 _MOUNT_HINT = "mount the directory instead of the file, or render another file and copy it with `-- cp OTHER FILE`"
 
@@ -67,6 +68,7 @@ class Renderer:
         self._console, self._source, self._options = console, source, options
         self._outputs = [(pair, self._open_output(pair)) for pair in options.pairs]
         self._warnings: tuple[str, ...] = ()
+        self._empty_prefixes: frozenset[str] = frozenset()
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
         self._has_replaced = self._was_reload_pending = False
@@ -178,8 +180,23 @@ class Renderer:
         if warnings and self._options.is_strict:
             raise _StrictError("nothing was replaced, because --strict permits no warning")
 
+    def _note_empty_prefixes(self, results: Sequence[template.Rendered]) -> None:
+        """Mention each prefix that has begun to match no key. An empty folder is legitimate, so this is no warning."""
+        empty = dict.fromkeys(prefix for result in results for prefix in result.empty_prefixes)
+        new, self._empty_prefixes = [one for one in empty if one not in self._empty_prefixes], frozenset(empty)
+        for prefix in new[:_NOTES]:
+            similar = ""
+            with contextlib.suppress(errors.TiercastError):  # a suggestion must not keep the file from being written
+                similar = similar_prefix.find(prefix, self._source.list_keys)
+            note = f"note: no key has the prefix {prefix}{similar and f'; did you mean {similar}?'}"
+            self._console.message(wording.escape_line_breaks(note))
+        if new[_NOTES:]:
+            self._console.message(f"note: no key has the prefix {wording.listing(new[_NOTES:])} either")
+
     def _update_files(self) -> schedule.Outcome:
         results = self._render()
+        if self._options.is_strict:
+            self._note_empty_prefixes(results)
         self._handle_warnings(results)
         with contextlib.ExitStack() as stack:
             staged = []

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from tiercast import transport
 
 _IDLE_S = 5.0  # how soon a silent stream notices that it has been stopped
+_LISTED_KEYS = 1000
 
 Target = snapshot.Selection | str
 """What a watch follows: keys, or the services of a site."""
@@ -106,6 +107,16 @@ class Source(abc.ABC):
             if api_client.code_of(error) not in key_index.DENIED:
                 raise
             return False
+
+    def list_keys(self, prefix: str, after: str) -> list[str]:
+        """Return some of the readable keys that have a prefix and follow `after`. They are no part of the snapshot."""
+        try:
+            items = self._sample_keys(snapshot.Selection(prefix, prefix=True), after, _LISTED_KEYS)
+        except errors.TiercastError as error:
+            if api_client.code_of(error) not in key_index.DENIED:
+                raise
+            return []
+        return sorted(item.name for item in items if item.name > after)
 
     def read_services(self, site: str) -> services.ServiceList:
         if site not in self._services:
@@ -190,8 +201,8 @@ class Source(abc.ABC):
         """Read keys at the snapshot's revision."""
 
     @abc.abstractmethod
-    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
-        """Read at least one of the keys, at any revision."""
+    def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:
+        """Read at least `count` of the keys that follow `after`, at any revision."""
 
     @abc.abstractmethod
     def _fetch_services(self, site: str) -> services.ServiceList: ...
@@ -233,9 +244,9 @@ class Coordinator(Source):
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
         return snapshot.values_of(item for page in pages for item in page.items)
 
-    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
-        query = {"key": selection.name, "prefix": selection.prefix, "keys_only": True}
-        return next(key_requests.pages(self._client, query, 1))[0].items
+    def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:
+        query = {"key": selection.name, "prefix": selection.prefix, "keys_only": True, "after": after}
+        return next(key_requests.pages(self._client, query, count))[0].items
 
     def look_up_service(self, name: str) -> service_messages.NameLookup:
         return service_requests.look_up_name(self._client, name)
@@ -325,7 +336,7 @@ class Local(Source):
         self._snapshot.revision = keys.revision
         return snapshot.values_of(keys.items)
 
-    def _sample_keys(self, selection: snapshot.Selection) -> Collection[kv.Item]:
+    def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:  # noqa: ARG002 the agent sends all keys
         return local_socket.read_published_keys(self._socket, selection.name, prefix=selection.prefix).items
 
     def _fetch_services(self, site: str) -> services.ServiceList:

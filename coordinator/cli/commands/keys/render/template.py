@@ -31,6 +31,7 @@ class TemplateError(errors.TiercastError):
 class Rendered(msgspec.Struct, frozen=True):
     text: str
     warnings: tuple[str, ...]
+    empty_prefixes: tuple[str, ...] = ()
 
 
 def render(
@@ -43,10 +44,10 @@ def render(
     """Render the template `text` from the file `name`. The absolute `key_prefix` precedes relative names. Raises
     `TemplateError`.
     """
-    names = functions.Functions(reader, environment or {}, key_prefix).names()
+    data = functions.Functions(reader, environment or {}, key_prefix)
     rendering = template_warnings.Rendering(False, lambda: None, rejects_wrong_numbers=True)
     try:
-        return contextvars.copy_context().run(_render, name, text, names, rendering)
+        result = contextvars.copy_context().run(_render, name, text, data.names(), rendering)
     except (*template_errors.FAILURES, sandbox.LimitExceededError) as error:
         reason, hint = _explain(error)
         if isinstance(error, TypeError):
@@ -54,6 +55,7 @@ def render(
         line = template_errors.find_line(error)
         message = f"{name}{f', line {line}' if line else ''}: {reason}"
         raise TemplateError(wording.escape_line_breaks(message), hint=hint) from None
+    return msgspec.structs.replace(result, empty_prefixes=tuple(data.empty_prefixes))
 
 
 def _explain(error: Exception) -> tuple[str, str]:
