@@ -12,6 +12,7 @@ from tiercast.api import base, routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
+    "reasons": "Add to each revision why its release was aborted or reverted.",
     "machines": "Return the last known facts about all machines instead of the metrics of the system.",
     "name": (
         "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to "

@@ -226,6 +226,7 @@ class Stop(msgspec.Struct, frozen=True):
     name: names.RoleName
     why: str = "change"
     """Why the role is stopped. The values are those of `role.Context.stopping`."""
+    follows_failover: bool = False
 
 
 class Cancel(msgspec.Struct, frozen=True):

@@ -110,7 +110,7 @@ class Machine:
             self.slots[name] = role_state.RoleMachine(name, self._recalled.get(name), self._latest.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
-            slot.addresses = event.addresses
+            slot.note_addresses(event.addresses, wanted.get(name))
             outputs += slot.note_confirmation(wanted.get(name), is_unconfirmed=event.view.is_unconfirmed)
             outputs += slot.set_desired(wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, ""))
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):

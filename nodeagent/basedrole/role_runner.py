@@ -34,6 +34,7 @@ class Hooks(msgspec.Struct, frozen=True):
     changed: Callable[[], None]
     background: Callable[[Callable[[], Awaitable[None]]], None]
     stopping: Callable[[], str]
+    follows_failover: Callable[[], bool] = lambda: False
 
 
 class SharedServices(msgspec.Struct, frozen=True):
@@ -57,6 +58,7 @@ class RoleInstance:
         """The longest stop timeout among the parameters that the instance has had."""
         self.over = False
         self.stopping = ""
+        self.follows_failover = False
         self.scopes: set[anyio.CancelScope] = set()
         self.idle = anyio.Event()
         """An event that is set when all background tasks of the role have ended."""
@@ -145,8 +147,8 @@ class RoleRunner:
                 self._report_result(await self._attempt(lambda: self._start(wanted), wanted))
             case events.Apply(old=old, new=new):
                 self._report_result(await self._attempt(lambda: self._apply(old, new), new))
-            case events.Stop(why=reason):
-                self._around.answer(await self._stop(reason))
+            case events.Stop(why=reason, follows_failover=follows_failover):
+                self._around.answer(await self._stop(reason, follows_failover=follows_failover))
             case events.NotifyConfigured(view=view):
                 await self._notify_configured(view)
             case events.SaveLastGood(good=good, latest=latest):
@@ -226,6 +228,7 @@ class RoleRunner:
             changed=lambda: self._around.changed(self.name),
             background=lambda function: self._start_background_task(life, function),
             stopping=lambda: life.stopping,
+            follows_failover=lambda: life.follows_failover,
         )
         context = self._around.contexts(wanted, hooks)
         if secret_references.of_params(wanted.params):
@@ -254,10 +257,10 @@ class RoleRunner:
             case role.Refused(code=code, detail=detail):
                 return events.RoleRefused(self.name, code, detail, code in machine_errors.TRIED_AGAIN)
 
-    async def _stop(self, reason: str) -> events.RoleInput:
+    async def _stop(self, reason: str, *, follows_failover: bool = False) -> events.RoleInput:
         life, self._life, self._last_report = self._life, None, None
         if life is not None:
-            life.stopping = reason
+            life.stopping, life.follows_failover = reason, follows_failover
             with anyio.move_on_after(life.stop_limit_s) as scope:
                 await self._end_instance(life)
             if scope.cancelled_caught:

@@ -118,6 +118,8 @@ class RoleMachine:
         self.good = good
         self.addresses: Mapping[str, str] = {}
         """The addresses of the active instances; see `events.Configured`."""
+        self._after_failover: events.DesiredRole | None = None
+        """The parameters that the role last got only because another instance of a standby group became active."""
         self._earlier: events.DesiredRole | None = None
         """The parameters that were replaced in place, for as long as the role may still be using them."""
         self._latest = latest
@@ -157,6 +159,13 @@ class RoleMachine:
             return 0.0
         in_use = (self._earlier, self.running or self._trying)
         return max((one.drain_timeout_s for one in in_use if one is not None), default=0.0)
+
+    def note_addresses(self, addresses: Mapping[str, str], wanted: events.DesiredRole | None) -> None:
+        """Record the addresses of the active instances. Call this method before `set_desired`."""
+        if wanted != self.desired:
+            is_same_definition = wanted and self.desired and wanted.written and wanted.written == self.desired.written
+            self._after_failover = wanted if is_same_definition and addresses != self.addresses else None
+        self.addresses = addresses
 
     def note_confirmation(
         self, wanted: events.DesiredRole | None, *, is_unconfirmed: bool
@@ -429,7 +438,7 @@ class RoleMachine:
 
     def _stop(self, reason: str) -> tuple[events.RoleOutput, ...]:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False
-        return (events.Stop(self.name, reason),)
+        return (events.Stop(self.name, reason, reason == "change" and self._after_failover is not None),)
 
     def _keep_current_params(self, event: events.RoleInput, now: float) -> None:
         """Handle the rejection of new parameters by leaving the role running with its current parameters. If a

@@ -233,6 +233,7 @@ class Node:
             changed=hooks.changed,
             background=hooks.background,
             stopping=hooks.stopping,
+            follows_failover=hooks.follows_failover,
             secret=functools.partial(self._secrets.reveal, log_path),
             is_resumed=self._spec.resumes and is_unchanged,
             is_leaving=lambda: self._is_leaving,

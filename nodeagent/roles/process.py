@@ -169,7 +169,7 @@ class ProcessRole:
     async def stop(self) -> None:
         """Stop the program, and return once all of its processes have exited."""
         context, began_s = self._program.context, anyio.current_time()
-        if context.stopping() in PLANNED:
+        if context.stopping() in PLANNED and not context.follows_failover():
             await self._wait_for_stop_delay()
         if self._activity is not None:
             self._activity.stop_following_grants()

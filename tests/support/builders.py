@@ -27,6 +27,7 @@ class ProcessParams(role.Params, frozen=True):
     stateful: bool = False
     identity: str | None = None
     artifacts: Mapping[str, str] = {}
+    stop: Mapping[str, str] = {}
 
 
 class GreeterParams(role.Params, frozen=True):

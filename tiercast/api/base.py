@@ -598,6 +598,8 @@ class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     wait_s: float = 0.0
     application: str = ""
     """If set, list only the revisions that changed this application."""
+    reasons: bool = False
+    """Whether each revision has the field `reason`."""
 
 
 class RevisionView(msgspec.Struct, frozen=True):
@@ -632,6 +634,8 @@ class RevisionView(msgspec.Struct, frozen=True):
     """The earlier release that this revision contains, if `outcome` is the outcome of that release."""
     replaced: bool = False
     """Whether `outcome` is `aborted` because a later change has replaced the release."""
+    reason: str | msgspec.UnsetType = msgspec.UNSET
+    """If the request has `reasons`, why the release was aborted or reverted, or an empty string."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

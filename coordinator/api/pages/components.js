@@ -56,8 +56,9 @@ export function facts(pairs) {
 }
 
 // A bar of [tone, number] segments.
-export function bar(label, segments) {
-  return h("div", { class: "bar", role: "img", "aria-label": label, title: label }, segments.filter(([, number]) => number > 0).map(([tone, number]) => {
+// In a `progress` bar, only the finished and the failed segments are filled.
+export function bar(label, segments, kind = "") {
+  return h("div", { class: `bar ${kind}`.trim(), role: "img", "aria-label": label, title: label }, segments.filter(([, number]) => number > 0).map(([tone, number]) => {
     const segment = h("span", { class: tone });
     segment.style.flexGrow = number;
     return segment;

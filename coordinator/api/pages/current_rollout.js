@@ -27,7 +27,7 @@ function stageList(view) {
   const { stages, stage: current, state } = view;
   return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
     h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(displayedState(view, stage.state)),
-    bar(`${stage.ready} of ${stage.servers} ready`, segments(stage)),
+    bar(`${stage.ready} of ${stage.servers} ready`, segments(stage), "progress"),
     `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, stage.not_installed > 0 && `, ${stage.not_installed} not installed`,
     h("small", {}, listing(stage.named, stage.servers, 3)))));
 }
@@ -68,9 +68,16 @@ function releaseRow(release) {
     listing(running), [listing(waiting), offline.length > 0 && ` (offline: ${listing(offline)})`], listing(failed)];
 }
 
+// The rollouts of other applications that still have steps left.
+async function otherRollouts({ id, releases = [] }) {
+  const others = releases.filter((release) => release.id !== id && release.applications?.length > 0);
+  const views = await Promise.all(others.map(({ revision, applications }) => get(`${CFG}/stages`, { any_kind: true, ...(applications.length === 1 ? { application: applications[0] } : { revision }) })));
+  return views.filter((view, index) => view.id === others[index].id && IN_PROGRESS.has(view.state) && !view.outcome);
+}
+
 // `changed` is called after each update, and failed actions are reported in `alert`.
-export function watchRollout(who, alert, changed) {
-  const current = { view: null, prepared: null, migration: null, problem: null, loaded: false };
+export function watchRollout(who, alert, changed, withOthers = false) {
+  const current = { view: null, others: [], prepared: null, migration: null, problem: null, loaded: false };
   let latest = 0;
 
   const load = async () => {
@@ -84,11 +91,12 @@ export function watchRollout(who, alert, changed) {
       const isPrepared = mayBePrepared && !(await get(`${CFG}/status`)).staged;
       update = {
         view, problem: null,
+        others: withOthers ? await otherRollouts(view) : [],
         prepared: isPrepared ? await get(`${CFG}/prepared`) : null,
         migration: view.migration && IN_PROGRESS.has(view.state) ? await get(`${CFG}/migration`) : null,
       };
     } catch (problem) {
-      update = problem.code === "not_found" ? { view: null, problem: null } : { problem };
+      update = problem.code === "not_found" ? { view: null, others: [], problem: null } : { problem };
     }
     if (number !== latest) return;
     Object.assign(current, update, { loaded: true });
@@ -110,20 +118,23 @@ export function watchRollout(who, alert, changed) {
       button(`release-${revision}-abort`, "Undo", abort(revision, `This undoes revision ${revision}.`, revision), "danger"));
   };
 
-  const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration, applications = [] }) => {
-    const control = (label, act, kind) => button(`rollout-${label.toLowerCase().replaceAll(" ", "-")}`, label, act, kind);
+  const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration, applications = [] }, isOther) => {
+    const control = (label, act, kind) => button(`rollout-${isOther ? `${applications[0]}-` : ""}${label.toLowerCase().replaceAll(" ", "-")}`, label, act, kind);
     const steer = (action) => request(action, migration ? 0 : revision);
     const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
+    const restartNow = async () => (await confirmed(`The programs that wait for a maintenance window restart now, at every site that is not frozen. Stages still apply. The rollout is ${reason}.`, "Restart now", "restart"))
+      && request("resume", migration ? 0 : revision, { now: true });
     const applyPrepared = async () => {
       const fields = await agreed(await send("POST", `${CFG}/plan`, { source: { revision } }));
       if (fields) await send("POST", `${CFG}/apply`, { source: { revision }, ...fields });
     };
-    if (current.prepared) return [control("Apply", applyPrepared, "main"), control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }))];
+    if (current.prepared && !isOther) return [control("Apply", applyPrepared, "main"), control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }))];
     const hasStepsLeft = !outcome;
     return [
       confirmation?.state === "waiting" && control("Confirm", () => send("POST", `${CFG}/confirm`, { revision }), "main"),
       hasStepsLeft && state === "running" && control("Pause", () => steer("pause")),
-      hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
+      hasStepsLeft && state === "running" && waitingFor === "window" && control("Restart now", restartNow),
+      hasStepsLeft && state === "running" && waitingFor && !["confirmation", "window"].includes(waitingFor) && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
       hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
       hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
       IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Undo", abort(migration ? 0 : revision, `${applications.length ? `The roles of ${listing(applications)}` : "All servers"} return to the configuration of revision ${base}.`, base), "danger"),
@@ -132,17 +143,17 @@ export function watchRollout(who, alert, changed) {
 
   current.inProgress = () => IN_PROGRESS.has(current.view?.state) && !current.view.outcome;
   current.releases = () => current.view?.releases ?? [];
-  current.card = (isSummary = false) => {
-    const { view, prepared, migration } = current;
+  current.card = (isSummary = false, other = null) => {
+    const { view, prepared, migration } = other ? { view: other } : current;
     const options = [view.window && `maintenance window ${view.window}, in each site's time zone`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
-    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(who.role === "administrator" && controls(view), isSummary && linkButton("Details", "#/rollout"))],
+    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(who.role === "administrator" && controls(view, Boolean(other)), isSummary && linkButton("Details", "#/rollout"))],
       !prepared && situation(view),
       h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
   };
   // The current rollout has its controls in its own card, so a summary leaves that rollout out.
   current.releasesCard = (isSummary = false) => {
-    const hasOwnCard = (release) => release.id === current.view.id && current.inProgress();
+    const hasOwnCard = (release) => (release.id === current.view.id && current.inProgress()) || current.others.some(({ id }) => id === release.id);
     const releases = current.releases().filter((release) => !(isSummary && hasOwnCard(release)));
     const hasControls = (release) => who.role === "administrator" && !hasOwnCard(release);
     const caption = releases.length < current.releases().length ? "Other unfinished releases" : "Unfinished releases";

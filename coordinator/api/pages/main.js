@@ -105,7 +105,6 @@ function frame() {
     h("span", {}, section),
     pages.map(([name, title]) => h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title)),
   ])));
-  side.firstChild.scrollLeft = (side.querySelector("[aria-current]")?.offsetLeft ?? 0) - innerWidth / 3; // on a phone, the navigation scrolls sideways
   freshness();
 }
 

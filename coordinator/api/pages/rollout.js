@@ -11,9 +11,10 @@ import { sortableTable } from "./table.js";
 import { ORDER } from "./tables.js";
 import { badge, look, severity, worst } from "./words.js";
 
-// A healthy server on an earlier revision is still waiting for its stage.
-function progress(site, servers, revision) {
-  const states = servers.map((server) => (stateOf(server) === "converged" && revisionNumber(server.revision) < revision ? "pending" : stateOf(server)));
+// A healthy server on an earlier revision is still waiting for its stage, if a release waits for its site.
+function progress(site, servers, releases, revision) {
+  const waits = releases.length === 0 || releases.some(({ sites }) => sites.waiting.includes(site));
+  const states = servers.map((server) => (waits && stateOf(server) === "converged" && revisionNumber(server.revision) < revision ? "pending" : stateOf(server)));
   const tones = ["good", "busy", "warn", "bad", "quiet"].map((tone) => [tone, states.filter((state) => look(state).tone === tone).length]);
   return { site, state: worst(states), tones, updated: tones[0][1], total: servers.length, offline: servers.filter((server) => !server.linked).length };
 }
@@ -27,7 +28,7 @@ export function rollout(main, { who }) {
   const sites = sortableTable("Progress by site", [
     ["Site", ({ site }) => link("site", site), ({ site }) => site],
     ["State", ({ state }) => badge(state), siteOrder],
-    ["Progress", ({ updated, total, tones }) => bar(`${updated} of ${total} servers updated`, tones), ({ updated, total }) => updated / total],
+    ["Progress", ({ updated, total, tones }) => bar(`${updated} of ${total} servers updated`, tones, "progress"), ({ updated, total }) => updated / total],
     ["Updated", ({ updated, total }) => `${updated} of ${total}`, ({ updated }) => updated],
     ["Offline", ({ offline }) => offline > 0 && String(offline), ({ offline }) => offline],
     ["Download", ({ site }) => downloadOf(site), ({ site }) => downloadOf(site)],
@@ -38,18 +39,22 @@ export function rollout(main, { who }) {
     const { view, problem, prepared, loaded } = current;
     if (!loaded) return;
     refresh(top, (problem ?? fleet.problem) && trouble(problem ?? fleet.problem),
-      view ? [current.card(), current.releasesCard()] : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
+      view ? [current.card(), current.others.map((other) => current.card(false, other)), current.releasesCard()] : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
     refresh(bottom, live.state && unconvergedCard(live.state));
     siteCard.hidden = !view || Boolean(prepared) || view.state === "aborted";
-    if (!siteCard.hidden) sites.draw([...bySite(fleet.servers())].map(([site, servers]) => progress(site, servers, view.version[1])));
+    if (siteCard.hidden) return;
+    const releases = current.releases();
+    const affected = new Set(releases.flatMap((release) => Object.values(release.sites).flat()));
+    const revision = Math.max(...[view, ...current.others].map(({ version }) => version[1]));
+    sites.draw([...bySite(fleet.servers())].filter(([site]) => releases.length === 0 || affected.has(site)).map(([site, servers]) => progress(site, servers, releases, revision)));
   });
   let lastStages = "";
   const current = watchRollout(who, alert, () => {
-    const stages = JSON.stringify(current.view?.stages);
+    const stages = JSON.stringify([current.view, ...current.others].map((one) => one?.stages));
     if (lastStages && stages !== lastStages) fleet.reloadSoon();
     lastStages = stages;
     draw();
-  });
+  }, true);
   const fleet = watchFleet({}, draw);
   const unlisten = live.listen(draw);
   siteCard.hidden = true;

@@ -30,7 +30,10 @@ def request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Stru
     decoded = _SPECIAL.get(route.request, _build_generic_request)(route, parts)
     for name, field in _fields(route.request).items():
         value = getattr(decoded, name)
-        if isinstance(value, base.Source) and (field.required or value != base.Source()):
+        is_optional = not field.required or (
+            isinstance(decoded, base.Plan) and decoded.rollback and decoded.application
+        )
+        if isinstance(value, base.Source) and not (is_optional and value == base.Source()):
             _require_one_source(value)
     return _with_idempotency_key(parts, _with_if_match(parts, decoded))
 

@@ -87,7 +87,7 @@ def halted_lines(releases: Sequence[stages.Release], shown: str) -> Iterator[str
 
 
 def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) -> str:
-    """Return a sentence such as `b002 runs this change; revision 3 (shop) still waits for 99 sites`."""
+    """Return a sentence such as `b002 runs this change`, after a line about the other unfinished releases."""
     sites, parts = change.sites, []
     if sites.failed:
         parts.append(f"this change has failed at {_sites(sites.failed)}")
@@ -102,7 +102,8 @@ def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) 
             f"{_sites(sites.not_installed)} {'is' if len(sites.not_installed) == 1 else 'are'} not installed yet"
         )
     others = (_describe_other_release(one) for one in releases if one.id != change.id)
-    return "; ".join((*(parts or ["this change restarts no program"]), *filter(None, others)))
+    lines = "; ".join(filter(None, others)), "; ".join(parts) or "this change restarts no program"
+    return "\n".join(filter(None, lines))
 
 
 def format_name(release: stages.Release) -> str:

@@ -381,12 +381,13 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
 
 
 def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[DocumentInUse]) -> tuple[AbsentServer, ...]:
-    if not abandoned:
-        return ()
-    live_documents = tuple((item, expansion.expand(item.document)) for item in abandoned)
-    servers = frozenset(server for item in abandoned for server in item.servers)
-    with_skipped = msgspec.structs.replace(inputs, live=live_documents, absent=inputs.absent | servers)
-    return tuple(outcome for outcome in _offline_outcomes(with_skipped) if outcome.name in servers)
+    result: dict[names.ServerName, AbsentServer] = {}
+    for item in abandoned:  # a server may have any of its documents, so the worst outcome counts
+        live = ((item, expansion.expand(item.document)),)
+        for one in _offline_outcomes(msgspec.structs.replace(inputs, live=live, absent=inputs.absent | item.servers)):
+            if one.name in item.servers and (one.name not in result or one.outcome == "would be stranded"):
+                result[one.name] = one
+    return tuple(result[name] for name in sorted(result))
 
 
 _Endpoints = frozenset[tuple[str, str, int]]

@@ -127,20 +127,29 @@ async def history(ctx: context.RequestContext, _caller: context.Caller, request:
             if request.application in (_applications(ctx, number) or ended.get(number) or (request.application,))
         ]
     if request.server not in {"", "*"}:
-        return await _server_history(ctx, request.server, result, limit)
+        return _with_reasons(ctx, request, await _server_history(ctx, request.server, result, limit))
     page = result[:limit]
     next_cursor = page[-1] if len(result) > limit else 0
     revisions = [_revision(ctx, ctx.state.records[n], ended.get(n, ())) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
     withdrawal = await section_history.revision_after_withdrawal(ctx.root, ctx.track) if ctx.track else 0
-    return base.HistoryView(
+    view = base.HistoryView(
         tuple(revisions),
         next_cursor,
         await _rollback_revision(ctx),
         long_poll.index(ctx),
         back_from_staged=withdrawal or msgspec.UNSET,
     )
+    return _with_reasons(ctx, request, view)
+
+
+def _with_reasons(ctx: context.RequestContext, request: base.History, view: base.HistoryView) -> base.HistoryView:
+    if not request.reasons:
+        return view
+    reasons = {one.version: one.reason for one in ctx.state.rollouts.values() if not one.outcome_of}
+    revisions = (msgspec.structs.replace(one, reason=reasons.get(one.version, "")) for one in view.revisions)
+    return msgspec.structs.replace(view, revisions=tuple(revisions))
 
 
 async def _applications_ended_by_recovery(ctx: context.RequestContext) -> dict[int, tuple[str, ...]]:

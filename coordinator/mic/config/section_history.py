@@ -193,7 +193,7 @@ async def revision_to_restore(ctx: context.RequestContext, application: str) -> 
     if other_text:
         return other_text
     raise errors.NotFoundError(
-        f"no stored revision has another section for the application {application}",
+        f"there is nothing to roll back to: no stored revision has another section for {application}",
         hint="choose the revision to restore with `--to N`",
     )
 

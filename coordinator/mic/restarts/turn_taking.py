@@ -9,7 +9,7 @@ import functools
 from collections.abc import Mapping, Sequence
 
 from coordinator import features, names
-from coordinator.config import expansion, references, replica_sets
+from coordinator.config import expansion, long_stops, references, replica_sets
 from coordinator.mic.restarts import projection
 from tiercast.api import forecast
 
@@ -73,6 +73,25 @@ class TurnTaking:
                 if not is_covered and program.action == forecast.RESTART:
                     interrupted.add(name.removeprefix("role "))
         return any(turns) or not turns, tuple(sorted(interrupted))
+
+    def sets_emptied_by_delay(self, restarts: Sequence[projection.Restart]) -> frozenset[str]:
+        """Return the replica sets with a `stop.delay` of which every replica at some site is among these restarts."""
+        stopping = {(one.server.name, role) for one in restarts for role in one.stopped}
+        delayed = {
+            (self._set_of(role, is_stage=restart.owed is None), role.site)
+            for restart in restarts
+            for program in restart.programs
+            if program.action == forecast.RESTART
+            and (role := self._expanded.roles.get(names.RoleName(program.role))) is not None
+            and role.running
+            and "standby" not in role.params
+            and long_stops.delay_s(role.type, role.params)
+        }
+        return frozenset(
+            name.removeprefix("role ")
+            for name, site in delayed
+            if all((one.server, one.name) in stopping for one in self._replicas[name][site])
+        )
 
     def _takes_turns_with_copies(self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]) -> bool:
         """Predict what `servershell.workers.copy_turns` decides."""

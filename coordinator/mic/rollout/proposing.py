@@ -67,6 +67,8 @@ async def propose(
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
         migration_plan = await engine.plan_migration(ctx, document.document, change.stranded, caller)
+    if merged is not None and change_plan.absent:
+        change_plan = await _with_outcomes_of_migration(ctx, change, course, change_plan)
     change_plan, migration_plan = renames.add_to_plan(requested.inferred, change_plan, migration_plan)
     facts = msgspec.structs.replace(
         await policy_inputs.situation_for_change(ctx, change, requested.document, change_plan),
@@ -101,6 +103,21 @@ async def propose(
         overlaps_staged=await overtaking.rollback_overlaps_staged(ctx, change, requested),
         stopped_renames=stopped_renames,
     )
+
+
+async def _with_outcomes_of_migration(
+    ctx: context.RequestContext, change: request.ChangeRequest, course: _Course, change_plan: transition.Plan
+) -> transition.Plan:
+    """Return the plan of a change that joins a migration, with the fate of the offline servers after the last step."""
+    migration = ctx.state.latest_rollout.migration
+    assert migration is not None
+    assert course.merged is not None
+    stranded = tuple(sorted({*migration.stranded, *change.stranded}))
+    if not stranded:  # the migration waits for every server
+        return change_plan
+    rest = await engine.plan_migration(ctx, course.merged.ends(migration)[1], stranded, start=course.document.document)
+    later = {one.name: one for step in rest.steps if step.plan for one in step.plan.absent}
+    return msgspec.structs.replace(change_plan, absent=tuple(later.get(one.name, one) for one in change_plan.absent))
 
 
 def _restored_revision(ctx: context.RequestContext, change: request.ChangeRequest) -> int:

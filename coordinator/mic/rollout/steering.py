@@ -18,7 +18,7 @@ from coordinator.mic.rollout.planning import (
     team_limits,
     windows,
 )
-from coordinator.mic.rollout.reports import combined_responses, forecast, release_views, views
+from coordinator.mic.rollout.reports import combined_responses, forecast, forecast_notes, release_views, views
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
@@ -342,8 +342,7 @@ async def _perform_action(
     if record.state not in allowed:
         raise _nothing_to_do_error(ctx, record, action)
     if result is None:
-        await _skip(ctx, caller, record)
-        return None
+        return await _skip(ctx, caller, record)
     if result is State.ABORTED:
         return await _abort(ctx, caller, record, is_owed=False, dry_run=dry_run)
     txn, reason = transaction.Transaction(ctx, caller), f"{_PAST_TENSE[action]} by {caller.name}"
@@ -374,7 +373,8 @@ def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: st
     )
 
 
-async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
+async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Record) -> forecast_types.Forecast | None:
+    """End the current wait. If that is a wait for a window, return a forecast, because no program restarts."""
     observed = await ctx.component(observation.Observer).observe(ctx, record)
     decision = decide.decide(record, observed, ctx.clock.monotonic())
     if not isinstance(decision, decide.Wait):
@@ -384,6 +384,15 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
             f"the rollout cannot skip what it is waiting for: {decision.text}", hint=decision.hint
         )
     await controller.commit_decision(ctx, record, decision.override, observed, caller)
+    if not (isinstance(decision.override, decide.Skip) and decision.override.is_until_start):
+        return None
+    servers = wording.listing(sorted(observed.servers[server].name for server in decision.override.servers))
+    note = (
+        f"nothing has restarted: the rollout no longer waits for the maintenance window of {servers}, and still "
+        f"monitors the release when it starts there; {decision.hint}"
+    )
+    predicted = await forecast.predict_for_transaction(transaction.Transaction(ctx, caller))
+    return undo_notes.with_note(predicted, note, forecast_notes.ROLLOUT)
 
 
 def _servers_waiting_for_replicas(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:

@@ -71,6 +71,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """Whether the revision's staged release was aborted because a later change replaced it."""
     is_of_team: bool = False
     """Whether a team's token has started the revision's release."""
+    reason: str = ""
+    """Why the revision's release was aborted or reverted."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

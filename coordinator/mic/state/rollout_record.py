@@ -219,6 +219,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """Whether the release changes the document outside the sections of its applications."""
     switches_calls: bool = False
     """Whether two applications on different servers of a site must switch to a new address or port together."""
+    skipped_until_start: tuple[names.ServerId, ...] = ()
+    """Servers whose window an operator has told the rollout not to wait for. They are monitored once they restart."""
 
     @property
     def finishes_begun_sites(self) -> bool:

@@ -163,3 +163,36 @@ async def test_the_pages_agree_about_releases_that_wait_for_their_window(anyio_b
         await person.go("applications")
         await expect(main).to_contain_text(f"Release {shop} is waiting")
         assert person.wrong == []
+
+
+async def test_the_rollout_page_shows_each_rollout_and_only_the_affected_sites(anyio_backend):
+    small = functools.partial(simulated_chain.with_applications, 2)
+    phone = {"width": 360, "height": 800}
+    async with simulated_chain.running(2, small()) as chain, browser.opened(chain, viewport=phone) as person:
+        page = person.page
+        later = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC) + dt.timedelta(days=3)
+        await chain.apply(small(banner="sale"), application="signs", stages=("site:b001", "rest"))
+        shop = (await chain.apply(small(shop="2"), application="shop", window=f"{later:%a} 12:00-13:00"))["version"][1]
+        chain.report()
+        await mic_world.until(lambda: chain.mic.ctx.state.version.revision >= shop)
+
+        async def report_closed_window(route):  # the simulated servers have no clocks
+            view = await (await route.fetch()).json()
+            await route.fulfill(json=view | {"waiting_for": "window"})
+
+        await page.route("**/stages?*application=shop*", report_closed_window)
+        await person.login()
+        await person.go("rollout")
+        for name, stages in (("signs", 2), ("shop", 1)):
+            rollout = page.locator("section", has=page.locator("header", has_text=f"({name})"))
+            await expect(rollout.locator(".stages li")).to_have_count(stages)
+        sites = page.get_by_role("table", name="Progress by site").get_by_role("link")
+        await expect(sites).to_have_text(["b001", "b002"])
+        await expect(page.locator("#side [aria-current]")).to_be_in_viewport(ratio=1)
+        await expect(page.get_by_role("button", name="Restart now")).to_be_visible()
+
+        await page.get_by_role("button", name="Restart now").click()
+        await expect(page.get_by_role("dialog")).to_contain_text("restart now")
+        await confirm(page, "restart")
+        await mic_world.until(lambda: any(one.ignores_window for one in chain.mic.ctx.state.rollouts_in_progress))
+        assert person.wrong == []

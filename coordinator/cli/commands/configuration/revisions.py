@@ -61,8 +61,8 @@ def history(  # noqa: PLR0913 one argument for each option
     def ask(server: str) -> tuple[api_client.Client, api_client.Answer]:
         query = {"limit": limit, "before": before or 0} | ({"server": server} if server else {})
         client = console.client()
-        path = f"{api_client.CFG}/revisions?{urllib.parse.urlencode(query)}"
-        return client, client.call(api_client.Ask(path=waiting.for_application(path, application)))
+        path = waiting.for_application(f"{api_client.CFG}/revisions?{urllib.parse.urlencode(query)}", application)
+        return client, _fetch_history(client, path, with_reasons=form in {"table", "wide"} and not differences)
 
     client, answer = options.call_with_server(console, on, ask)
     view = answer.as_(base.HistoryView)
@@ -74,21 +74,41 @@ def history(  # noqa: PLR0913 one argument for each option
     elif form == "name":
         console.say("\n".join(str(item.version.revision) for item in view.revisions))
     else:
-        named = any(one.applications for one in view.revisions)
-        listed = view.revisions if form == "wide" else releases.one_per_release(view.revisions)
-        rows = [_revision_row(item, wide=form == "wide", named=named) for item in listed]
-        more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
-        changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
-        head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
-        console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
-        if form != "wide" and (renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]):
-            console.message(
-                f"other changes have passed {wording.listing(renumbered)}; "
-                "`-o wide` lists the revision to use with `show`, `diff` and `rollback --to`"
-            )
-        if view.next:
-            console.message(f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}")
+        _print_history(console, view, form, application)
     return exits.Exit.OK
+
+
+def _fetch_history(client: api_client.Client, path: str, *, with_reasons: bool) -> api_client.Answer:
+    answer = client.call(api_client.Ask(path=path))
+    outcomes = {one.outcome for one in answer.as_(base.HistoryView).revisions}
+    if with_reasons and outcomes & {"aborted", "reverted", "failed"}:
+        try:
+            return client.call(api_client.Ask(path=f"{path}&reasons=true"))
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
+                raise  # otherwise the system is too old to have recorded reasons
+    return answer
+
+
+def _print_history(console: session.Session, view: base.HistoryView, form: str, application: str) -> None:
+    named = any(one.applications for one in view.revisions)
+    by_release = sorted(releases.one_per_release(view.revisions), key=releases.number_of, reverse=True)
+    listed = view.revisions if form == "wide" else by_release
+    rows = [_revision_row(item, wide=form == "wide", named=named) for item in listed]
+    more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
+    changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
+    head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
+    console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
+    for one in listed:
+        if one.reason:
+            console.say(session.clean(f"r{releases.number_of(one)} {releases.format_outcome(one)}: {one.reason}"))
+    if form != "wide" and (renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]):
+        console.message(
+            f"other changes have passed {wording.listing(renumbered)}; "
+            "`-o wide` lists the revision to use with `show`, `diff` and `rollback --to`"
+        )
+    if view.next:
+        console.message(f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}")
 
 
 def _print_drafts(console: session.Session, form: str) -> int:

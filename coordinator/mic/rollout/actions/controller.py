@@ -295,6 +295,13 @@ async def commit_decision(
     await txn.commit()
 
 
+def _with_skipped(txn: transaction.Transaction, record: Record, skip: decide.Skip) -> Record:
+    if skip.is_until_start:
+        return msgspec.structs.replace(record, skipped_until_start=(*record.skipped_until_start, *skip.servers))
+    exempt = engine.exempt_from_keep(txn, skip.servers) if skip.overrides_keep else record.exempt
+    return msgspec.structs.replace(record, skipped=(*record.skipped, *skip.servers), exempt=exempt)
+
+
 async def _apply_decision(
     txn: transaction.Transaction, record: Record, decision: decide.Decision, observed: decide.Observed
 ) -> Record:
@@ -314,9 +321,8 @@ async def _apply_decision(
             record = await engine.activate_prepared(txn, record)
         case decide.Advance():
             record = rollout_record.advance_step(record)
-        case decide.Skip(servers, overrides_keep):
-            exempt = engine.exempt_from_keep(txn, servers) if overrides_keep else record.exempt
-            record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers), exempt=exempt)
+        case decide.Skip():
+            record = _with_skipped(txn, record, decision)
         case decide.Stop(reason):
             record = rollout_record.with_state(record, State.STOPPED, reason)
         case decide.Revert(reason, is_expired):

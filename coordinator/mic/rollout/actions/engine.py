@@ -459,7 +459,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     txn.reverts_unconfirmed = unconfirmed is not None and record.reverted_automatically
     issued = 0 if record.migration is None else record.migration.done
     if record.steps and not record.activated:
-        txn.record_outcome(record, ABORTED)
+        txn.record_outcome(record, ABORTED, reason)
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
         document, change_plan = await undo_plans.plan_undo(ctx, record, is_unconfirmed=unconfirmed is not None)
@@ -467,9 +467,9 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
             await undo_plans.check_freezes(ctx, document, change_plan)
         txn.source_note = await undo_plans.source_note(ctx, document, ctx.state.version.revision)
         if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
-            txn.record_outcome(record, outcome)
+            txn.record_outcome(record, outcome, reason)
             return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
-        txn.record_outcome(record, outcome)
+        txn.record_outcome(record, outcome, reason)
         policy = _undo_policy(ctx, record, document.document, is_overdue=_is_confirmation_overdue(txn, record))
         revision = transaction.NewRevision(
             document, change_plan.difference, undo_notes.revision_message(record, reason)
@@ -534,7 +534,7 @@ async def revert_owed(txn: transaction.Transaction, record: Record, reason: str,
     txn.source_note = await undo_plans.source_note(ctx, document, ctx.state.version.revision) or (
         "" if staged is None else await undo_plans.source_note(ctx, staged, running.version.revision)
     )
-    txn.record_outcome(record, outcome)
+    txn.record_outcome(record, outcome, reason)
     txn.add_event(record, State.ABORTED, reason)
     revision = transaction.NewRevision(document, change_plan.difference, undo_notes.revision_message(record, reason))
     txn.save(await overtake_rollout(txn, running, revision, _undo_policy(ctx, record, document.document), staged))

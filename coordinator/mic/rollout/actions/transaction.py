@@ -55,6 +55,7 @@ from tiercast import errors
 
 EVENT_KIND = "stages"
 FAILING_ROLES = 256  # in a history entry
+REASON_CHARACTERS = 300  # likewise
 
 _LOG = logs.Log("mic")
 
@@ -430,7 +431,9 @@ class Transaction:
         if rewritten := {entry.id: entry for entry in entries}:
             self._update(rollouts={**self.state.rollouts, **rewritten})
 
-    def record_outcome(self, record: rollout_record.Record, outcome: str, *, is_replaced: bool = False) -> None:
+    def record_outcome(
+        self, record: rollout_record.Record, outcome: str, reason: str = "", *, is_replaced: bool = False
+    ) -> None:
         """Note in the history that the revision of a rollout was aborted, failed or reverted."""
         entry = next((item for item in self.state.rollouts.values() if item.version == record.version), None)
         if entry is None:
@@ -448,7 +451,9 @@ class Transaction:
         elif not (record.activated or record.first_revision):  # its own revision may carry other releases too
             entry = msgspec.structs.replace(entry, first_revision=0)
         entries = history_entries.with_outcome(self.state, record, entry, outcome)
-        self._rewrite_history(msgspec.structs.replace(one, is_replaced=is_replaced) for one in entries)
+        self._rewrite_history(
+            msgspec.structs.replace(one, is_replaced=is_replaced, reason=reason[:REASON_CHARACTERS]) for one in entries
+        )
 
     def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
         """Store the rollout record, and end the rollout if nothing is left to do."""

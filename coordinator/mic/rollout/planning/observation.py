@@ -110,7 +110,7 @@ class Observer:
         if record.version != self._version:
             await self._follow(ctx, record)
         attribution, now = await faults.attributor_for_rollout(ctx, record), ctx.clock.monotonic()
-        view, skipped = ctx.convergence, frozenset(record.skipped)
+        view, skipped, unawaited = ctx.convergence, frozenset(record.skipped), frozenset(record.skipped_until_start)
         frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
         counted = await _replicas(ctx, record)
         ready: dict[names.ServerName, list[restart_gate.Replica]] = {}
@@ -126,6 +126,7 @@ class Observer:
             is_exempt = server in skipped or entry.site in frozen
             # A skipped or frozen server can still prove its stage.
             actual = _verdict(view, server, attribution, now, is_active=record.activated)
+            is_exempt |= actual.health is _Health.WAITING and server in unawaited
             health = _Health.MAINTENANCE if is_exempt else actual.health
             released = is_released_to_server(ctx, record, server)
             is_exposed = released and server in on_probation and not view.is_waiting_for_window(server)

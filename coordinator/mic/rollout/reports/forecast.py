@@ -120,7 +120,10 @@ async def _forecast(
         revision=revision,
         policy=tuple(forecast.Setting(*setting) for setting in settings),
         restarts=tuple(groups),
-        notes=tuple(forecast_notes.for_restarts(ctx, after, found, proposal)),
+        notes=(
+            *forecast_notes.for_stop_delays(found, turns),
+            *forecast_notes.for_restarts(ctx, after, found, proposal),
+        ),
         early=_early_start_summary(found, proposal),
         messages={number: message for number, message in messages.items() if message},
         first_revisions={

@@ -7,7 +7,7 @@ import msgspec
 from coordinator import features, names
 from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.mic.request import context
-from coordinator.mic.restarts import projection, rotations, urgent_fixes
+from coordinator.mic.restarts import projection, rotations, turn_taking, urgent_fixes
 from coordinator.mic.rollout.planning import lost_canaries, replicas, strategy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import rollout_record
@@ -54,6 +54,32 @@ def for_restarts(
             outdated = urgent_fixes.outdated_sites(ctx)  # see `planning.returns` for all other sites
             waiting = (one for one in moved if one.earlier_window and one.is_changed)
             yield from _note(REVERT, message, (one for one in waiting if one.server.site in outdated))
+
+
+def for_stop_delays(found: Sequence[projection.Restart], turns: turn_taking.TurnTaking) -> Iterator[forecast.Note]:
+    """Warn if `stop.delay` takes the last replicas of a site out of the list of services while they still serve."""
+    together: dict[projection.Timing, list[projection.Restart]] = {}
+    for one in found:
+        if one.cause not in {forecast.WAITING, forecast.HANDOVER}:
+            together.setdefault(one.timing, []).append(one)
+    without_keep, alone = set[str](), set[str]()
+    for timing, group in together.items():
+        if emptied := turns.sets_emptied_by_delay(group):
+            interrupted = turns.evaluate(group)[1]
+            alone.update(emptied.intersection(interrupted))
+            without_keep.update(() if timing.keep else emptied.difference(interrupted))
+    if without_keep:
+        yield forecast.Note(
+            LAST_REPLICA,
+            f"the replicas of {wording.listing(sorted(without_keep))} restart together, so `stop.delay` lengthens the "
+            "outage; to keep one in the list of services, add `rollout: {keep: 1}` to the document, or pass --keep 1",
+        )
+    if alone:
+        yield forecast.Note(
+            LAST_REPLICA,
+            f"no replica of {wording.listing(sorted(alone))} stays up at its site, so `stop.delay` lengthens the "
+            "outage there; add a replica on another server and `rollout: {keep: 1}`, or remove the delay",
+        )
 
 
 def _note(kind: str, message: str, concerned: Iterable[projection.Restart]) -> Iterator[forecast.Note]:

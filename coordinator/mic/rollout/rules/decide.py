@@ -97,6 +97,8 @@ class Skip(msgspec.Struct, frozen=True):
     servers: tuple[names.ServerId, ...]
     overrides_keep: bool = False
     """Whether the servers may also restart without a permit from their site relay."""
+    is_until_start: bool = False
+    """Whether the servers count again once they start the revision."""
 
 
 class Stop(msgspec.Struct, frozen=True):
@@ -503,7 +505,7 @@ def _wait_for_window(record: Record, waiting: Sequence[Server]) -> Wait:
     )
     text = f"waiting for the maintenance window{period} of {sites}"
     hint = "to restart the waiting servers now, run `tiercast rollout resume --now`"
-    return Wait("window", text, hint, Skip(tuple(server.id for server in waiting)))
+    return Wait("window", text, hint, Skip(tuple(server.id for server in waiting), is_until_start=True))
 
 
 def _wait_for_replicas(

@@ -10,6 +10,7 @@ import yaml
 from coordinator import names
 from coordinator.api.http import event_stream
 from tests.support import application_documents, fake_mic, fake_mic_holds, fake_mic_views, terminal
+from tiercast import errors
 from tiercast.api import applications, base, forecast, views
 
 Verb = base.Verb
@@ -284,3 +285,26 @@ def test_validate_suggests_the_application_for_a_file_that_has_only_its_section(
     done = cli.run("validate", str(file))
     assert (done.exit, "--app signs" in done.stderr) == (3, True)
     assert [verb for verb, _ in cli.system.requests] == [base.Verb.WHOAMI]
+
+
+def test_a_rollback_without_an_earlier_release_shows_the_cause_that_the_coordinator_gives(cli):
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(cli.system.answers[Verb.HISTORY], back=0)
+    cli.system.answers[Verb.PLAN] = errors.NotFoundError("there is nothing to roll back to")
+    done = cli.run("rollback", "--app", "signs", "--yes")
+    assert "there is nothing to roll back to" in done.stderr
+    assert requests(cli, Verb.ROLLBACK) == []
+
+
+def test_the_history_is_ordered_by_release_and_says_why_one_was_aborted(cli):
+    history = cli.system.answers[Verb.HISTORY]
+
+    def revision(number, **fields):
+        return msgspec.structs.replace(history.revisions[0], version=names.Version(1, number), **fields)
+
+    revisions = (revision(24, first_revision=22), revision(23), revision(21, outcome="aborted", reason="b1 has failed"))
+    cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, revisions=revisions)
+    lines = cli.run("history").out.splitlines()
+    assert [line.split()[0] for line in lines[1:-1]] == ["r23", "r22", "r21"]
+    assert lines[-1] == "r21 aborted: b1 has failed"
+    cli.run("history", "-o", "json")
+    assert [one.get("reasons", False) for one in requests(cli, Verb.HISTORY)] == [False, True, False]

@@ -26,7 +26,7 @@ def release(revision, message="", state="running", **sites):
         (
             release(5, running=("b002",)),
             [release(4, "shop 3", running=("b002",), waiting=MANY)],
-            "b002 runs this change; revision 4 (shop 3) still waits for 99 sites",
+            "revision 4 (shop 3) still waits for 99 sites\nb002 runs this change",
         ),
         (
             release(5, running=MANY, waiting=("b001", "b002"), offline=("b002",)),
@@ -36,10 +36,10 @@ def release(revision, message="", state="running", **sites):
         (
             release(5, not_installed=("b102",)),
             [release(4, state="paused", waiting=MANY)],
-            "b102 is not installed yet; revision 4 (shop) is still paused",
+            "revision 4 (shop) is still paused\nb102 is not installed yet",
         ),
         (release(5, failed=("b001",), running=("b002",)), [], "this change has failed at b001; b002 runs it"),
     ],
 )
-def test_the_sentence_describes_this_change_and_then_the_other_releases(change, others, expected):
+def test_the_sentence_about_this_change_follows_the_other_releases(change, others, expected):
     assert releases.status_sentence(change, others) == expected

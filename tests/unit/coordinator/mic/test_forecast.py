@@ -261,3 +261,39 @@ def test_the_text_for_100_branches_with_their_own_windows_fits_on_a_screen():
     others = (*(group(number, "waiting") for number in range(99)), group(99, "change"))
     lines = forecast_text.append_forecast("", msgspec.structs.replace(release, restarts=others)).strip().splitlines()
     assert (len(lines), lines[0]) == (3, "next restart 2027-01-04 01:39:00Z (Mon 01:39 UTC): b99")
+
+
+def with_stop_delay(*changes):
+    def change(plain):
+        plain["templates"]["shop"]["params"]["stop"] = {"delay": "12s"}
+        for other in changes:
+            other(plain)
+
+    return change
+
+
+def without_second_shop_at_a(plain):
+    plain["structure"]["a"]["a2"].remove("shopa2")
+    del plain["roles"]["shopa2"]
+
+
+async def delay_warnings(chain, wanted, **options):
+    return [line for line in (await plan(chain, wanted, **options))["text"].splitlines() if "stop.delay" in line]
+
+
+async def test_a_plan_warns_if_replicas_with_a_stop_delay_restart_together(chain):
+    assert await delay_warnings(chain, document("v2")) == []
+    await chain.change(document(change=with_stop_delay()), 10)
+    (warning,) = await delay_warnings(chain, document("v2", change=with_stop_delay()))
+    assert warning.startswith("warning last_replica: the replicas of shop restart together")
+    assert "`rollout: {keep: 1}`" in warning
+    assert await delay_warnings(chain, document("v2", rollout={"keep": 1}, change=with_stop_delay())) == []
+    assert await delay_warnings(chain, document("v2", change=with_stop_delay()), keep=1) == []
+    assert await delay_warnings(chain, document(change=with_stop_delay(with_shops(b="v2")))) == [warning]
+
+
+async def test_a_plan_warns_if_keep_cannot_help_the_only_replica_with_a_stop_delay(chain):
+    change = with_stop_delay(without_second_shop_at_a)
+    await chain.change(document(change=change), 10)
+    (warning,) = await delay_warnings(chain, document("v2", change=change), keep=1)
+    assert warning.startswith("warning last_replica: no replica of shop stays up at its site")

@@ -232,6 +232,21 @@ async def test_a_plan_says_who_will_not_find_back(cluster: Cluster) -> None:
     assert "offline n1: would be stranded" in second
 
 
+@with_cluster
+async def test_a_plan_that_strands_a_server_of_a_waiting_migration_describes_the_last_step(cluster: Cluster) -> None:
+    cluster.away.add("n1")
+    cluster.tree.leave(cluster.servers["n1"])
+    await cluster.world.apply(cluster.served, with_new_admin_address(), steps=-1)
+    cluster.ack()
+    assert [item.server for item in (await cluster.reconcile()).waits_for] == ["n1"]
+    source = base.Source(files=(mic_world.file(with_new_admin_address()),))
+    for strand, outcome in (((), "will catch up"), (("n1",), "would be stranded")):
+        _, planned = await cluster.world.ask(cluster.served, base.Verb.PLAN, base.Plan(source=source, strand=strand))
+        assert f"offline n1: {outcome}" in planned["text"]
+    _, answer = await cluster.world.apply(cluster.served, with_new_admin_address(), steps=-1, strand=("n1",))
+    assert "offline n1: would be stranded" in answer["plan_text"]
+
+
 def with_new_admin_address() -> model.Document:
     """c1, where everything answers, has another address."""
 

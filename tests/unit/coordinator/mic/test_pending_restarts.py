@@ -308,3 +308,32 @@ async def test_a_freeze_blocks_the_rollback_of_an_unconfirmed_change(chain):
     assert (await chain.ask(Verb.FREEZE, holds.Freeze(seconds=3600, site="b", message="stocktaking")))[0] == ""
     assert (await chain.ask(Verb.ROLLBACK, base.Rollback(keep=1)))[0] == "refused"
     assert chain.target.unconfirmed is not None
+
+
+@pytest.mark.parametrize("stages", [("rest",), ("site:a", "rest")])
+@pytest.mark.parametrize("fails_over", [False, True])
+async def test_skipping_the_wait_for_a_window_starts_nothing_and_keeps_the_automatic_revert(chain, stages, fails_over):
+    await chain.change(document(BROKEN), 10, window=NIGHT, auto_revert=True, stages=stages, stage_s=20.0)
+    assert chain.waiting == "window"
+    code, response = await chain.steer("skip")
+    assert code == ""
+    note = response["forecast"]["notes"][0]["message"]
+    assert note.startswith("nothing has restarted")
+    assert "`tiercast rollout resume --now`" in note
+    if fails_over:
+        await chain.fail_over()
+    await chain.run(30)
+    assert (chain.versions(), chain.waiting == "window") == (OLD, False)
+    await chain.at_utc(21, 300)
+    assert (chain.versions(), chain.ctx.state.document.templates) == (OLD, document().templates)
+
+
+@pytest.mark.parametrize("stages", [("rest",), ("site:a", "rest")])
+async def test_the_history_keeps_the_reason_for_a_revert_and_reports_it_on_request(chain, stages):
+    await chain.change(document(BROKEN), 60, auto_revert=True, stages=stages, stage_s=20.0)
+    await chain.change(document("v2"), 20)
+    await chain.fail_over()
+    revisions = (await chain.ask(Verb.HISTORY, base.History(reasons=True)))[1]["revisions"]
+    ((number, reason),) = ((one["version"][1], one["reason"]) for one in revisions if one["reason"])
+    assert reason.startswith(f"revision {number} was reverted automatically: ")
+    assert not any("reason" in one for one in (await chain.ask(Verb.HISTORY, base.History()))[1]["revisions"])

@@ -434,3 +434,18 @@ def test_a_restart_on_request_tries_again_what_was_refused() -> None:
     node.feed(configured(1, wanted(a=1)), events.RoleRefused(ONE, "command_missing", "no command"))
     assert node.feed(events.Restart(ONE)) == [events.Start(ONE, wanted(a=1))]
     assert node.feed(events.Restart(TWO)) == []
+
+
+@pytest.mark.parametrize(
+    ("version", "active", "follows_failover"), [(1, "10.0.0.2", True), (2, "10.0.0.2", False), (1, "10.0.0.1", False)]
+)
+def test_only_a_restart_for_another_active_instance_follows_a_failover(version, active, follows_failover):
+    def client(revision, version, database, active):
+        written = {"version": version, "database": "{address:db}"}
+        desired = msgspec.structs.replace(wanted(version=version, database=database), written=written)
+        return events.Configured(view(revision), (desired,), addresses={"address:db": active})
+
+    node = Node()
+    node.feed(client(1, 1, "10.0.0.1", "10.0.0.1"), events.RoleStarted(ONE), events.HealthReported(ONE, HEALTHY))
+    node.feed(client(2, version, "10.0.0.2", active))
+    assert node.feed(events.RoleRestartNeeded(ONE)) == [events.Stop(ONE, "change", follows_failover)]
