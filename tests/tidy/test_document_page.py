@@ -50,6 +50,27 @@ FLAT = {
 `REDEFINED`.
 """
 REDEFINED = {("SiteServer", "interfaces"), ("ApplicationRollout", "window")}
+PATHS = {
+    "SourceDocument": "Top level of tiercast/2",
+    "SourceDomain": "`domains.NAME`",
+    "SiteTemplate": "`site_templates.NAME` and `sites.NAME`",
+    "Names": "`sites.NAME.names`",
+    "Exec": "`exec`",
+    "Receiver": "`notify.NAME`",
+    "SecretUrl": "`notify.NAME.url`",
+    "SiteServer": "`sites.NAME.servers.NAME`",
+    "SourceServer": "`servers.NAME`",
+    "PublicAddress": "`servers.NAME.public`",
+    "PublicPorts": "`servers.NAME.public.ports`",
+    "SourceRole": "`roles.NAME`",
+    "SourceTemplate": "`templates.NAME`",
+    "Selection": "`roles.NAME.run_on`",
+    "SourceApplication": "`applications.NAME`",
+    "ApplicationSite": "`applications.NAME.sites.NAME`",
+    "ApplicationRollout": "`applications.NAME.rollout`",
+    "Grant": "`grants.NAME`",
+}
+"""The headings of the parts that only tiercast/2 has."""
 RESERVED = {"Transition"}
 """Only Tiercast writes these parts, so they have no table."""
 IN_STEPS = "The same, as a migration"
@@ -166,10 +187,21 @@ def table(name: str) -> str:
             fields_by_text[f"{_value(reported)}{needed} | {reported['description']}"].append(f"`{field}`")
     description = part["description"]
     if flat := FLAT.get(name):
-        description += f" It also has the fields of [{flat}](#{flat.lower()})."
-    rows = [f"### {name}\n", description + "\n", "| Field | Value | Description |", "| --- | --- | --- |"]
+        description += f" It also has the fields of {_link(flat)}."
+    rows = [
+        f"### {PATHS.get(name, name)}\n",
+        description + "\n",
+        "| Field | Value | Description |",
+        "| --- | --- | --- |",
+    ]
     rows += [f"| {', '.join(fields)} | {text} |" for text, fields in fields_by_text.items()]
     return "\n" + "\n".join(rows) + "\n"
+
+
+def _link(name: str) -> str:
+    heading = PATHS.get(name, name)
+    anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+    return f"[{heading.partition(' and ')[0]}](#{anchor})"
 
 
 def _default(reported: dict[str, Any]) -> str:
@@ -181,7 +213,7 @@ def _value(reported: Any) -> str:
     """In words; a part of the document by its name."""
     if "$ref" in reported:
         name = reported["$ref"].rpartition("/")[2]
-        return "map" if name in RESERVED else f"[{name}](#{name.lower()})"
+        return "map" if name in RESERVED else _link(name)
     if "anyOf" in reported:
         return " or ".join(_value(one) for one in reported["anyOf"] if one.get("type") != "null")
     if "enum" in reported:

@@ -6,16 +6,18 @@ import http.client
 import json
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 
 import pytest
 
 from bench.demo import addresses, cluster
 from tests.integration import two_site_cluster
-from tests.support import conditions, loaded_commands
+from tests.support import conditions, loaded_commands, manual
 
 pytestmark = [pytest.mark.integration, pytest.mark.haproxy, pytest.mark.system]
 
@@ -33,28 +35,19 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 http.server.ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Handler).serve_forever()
 """
-TEMPLATE = f"""
-global
-  stats socket "$FOLDER/admin.sock" level admin expose-fd listeners
-defaults
-  mode http
-  retries 0
-  timeout connect 60s
-  timeout client 60s
-  timeout server 60s
-listen shops
-  bind {ADDRESS}:8080
-  balance roundrobin
-  http-response set-header Backends "roles {{{{ services("shop") | map(attribute="role") | join(" ") }}}}"
-{{% for shop in services("shop") %}}
-  server {{{{ shop.role }}}} {{{{ shop.address }}}}:{{{{ shop.port }}}}
-{{% endfor %}}
-"""
-# Unlike a signal to a master process, which is ignored during a reload, this command returns when the reload is done.
-RELOAD = """
-cd "$FOLDER"
-haproxy -D -q -f haproxy.cfg -p haproxy.pid $(test -e haproxy.pid && echo -x admin.sock -sf $(cat haproxy.pid))
-"""
+
+
+def recipe(language, folder):
+    """Return a block of the manual's recipe, with paths that the test may write."""
+    section = (manual.DOCS / "reference" / "render.md").read_text(encoding="utf-8").partition("### Reload HAProxy")[2]
+    block = re.search(rf"```{language}\n(.*?)```", section, re.DOTALL)[1]
+    return re.sub(r"/run/|/etc/haproxy/", f"{folder}/", block).replace("bind :", f"bind {ADDRESS}:")
+
+
+def template(folder):
+    """Return the manual's template. HAProxy also reports its backends, and hides no failure by retrying."""
+    header = """http-response set-header Backends "roles {{ services("shop") | map(attribute="role") | join(" ") }}\""""
+    return recipe("jinja", folder).replace("connect 5s", "connect 60s") + f"  retries 0\n  {header}\n"
 
 
 def succeed(world, *words):
@@ -101,10 +94,10 @@ def find_proxies(folder):
 
 @contextlib.contextmanager
 def balancing(world, folder):
-    (folder / "haproxy.j2").write_text(TEMPLATE)
+    (folder / "haproxy.j2").write_text(template(folder))
     render = ("kv", "render", "--dir", world.directory("c1"), "--watch", "haproxy.j2", "haproxy.cfg")
-    command, environment = [cluster.command(), *render, "--", "sh", "-c", RELOAD], {**os.environ, "FOLDER": str(folder)}
-    with subprocess.Popen(command, cwd=folder, env=environment) as process:
+    command = [cluster.command(), *render, "--check", "haproxy -c -f {file}", "--", "sh", "-c", recipe("sh", folder)]
+    with subprocess.Popen(command, cwd=folder) as process:
         try:
             yield
         finally:
@@ -161,3 +154,23 @@ def test_a_rolling_restart_behind_haproxy_loses_no_request():
             wait_for_backends(folder, set(REPLICAS))
         assert set(statuses) == {200}
         assert not {int(request(port)[1]) for port in REPLICAS.values()} & set(old.values())
+
+
+def test_the_second_of_two_quick_reloads_is_not_lost():
+    with tempfile.TemporaryDirectory() as name:  # short enough for a socket
+        folder = pathlib.Path(name).resolve()
+        beginning = recipe("jinja", folder).partition("{%")[0]
+
+        def reload(line):
+            (folder / "haproxy.cfg").write_text(f"{beginning}  {line}\n")
+            return subprocess.run(["sh", "-c", recipe("sh", folder)], cwd=folder, check=False).returncode
+
+        try:
+            codes = [reload(f"http-request return status 200 content-type text/plain string {n}") for n in range(3)]
+            assert codes == [0, 0, 0]
+            assert reload("misspelt") != 0
+            conditions.until(lambda: len(find_proxies(folder)) == 1, "the earlier processes have exited")
+            assert request()[1] == b"2"
+        finally:
+            for pid in find_proxies(folder):
+                os.kill(pid, signal.SIGKILL)

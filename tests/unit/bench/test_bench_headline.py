@@ -88,8 +88,9 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     clients = python_client.to_figures("get", 3, {"tiercast": 0.0005, "etcd3": 0.002}, 0.0)
     (tmp_path / "kv-python.jsonl").write_text("\n".join(map(measures.line, clients)))
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
+    pages.append(shutil.copy(ROOT / "bench/README.md", tmp_path / "guide.md"))
     assert headline.update(tmp_path, pages) == []
-    readme, manual = (page.read_text() for page in pages)
+    readme, manual = pages[0].read_text(), pages[1].read_text() + pages[2].read_text()
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
     assert "| A change to 1,000 servers on loopback | 777 ms | etcd: 1,554 ms | 0.50 |" in readme

@@ -244,7 +244,7 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
 @_PREFIX
 @click.option("--purge", is_flag=True, help="Remove the history too, for example of a password stored by mistake.")
 @kv_published.local_write_options
-@kv_published.wait_options
+@kv_published.local_wait_options
 @options.yes
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
@@ -253,7 +253,7 @@ def delete(  # noqa: PLR0913 one for each option
 ) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
-    A purge cannot be undone, and is recorded in the audit log. --wait requires --local.
+    A purge cannot be undone, and is recorded in the audit log.
     """
     console = session.current()
     if not key and not prefix:

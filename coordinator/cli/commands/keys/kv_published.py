@@ -57,20 +57,23 @@ def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Call
     return wrapped
 
 
-def wait_options(command: Callable[..., int]) -> Callable[..., int]:
+_WAIT_HELP = (
+    "Wait until every reachable server has stored a published key or, with --local, until the coordinator has "
+    "committed the write."
+)
+
+
+def local_wait_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Add the `wait_options` to a command that can wait only with `--local`."""
+    return wait_options(command, "With --local, wait until the coordinator has committed the write.")
+
+
+def wait_options(command: Callable[..., int], text: str = _WAIT_HELP) -> Callable[..., int]:
     """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
     `wait_s`, or None without `--wait`.
     """
 
-    @click.option(
-        "--wait",
-        "waits",
-        is_flag=True,
-        help=(
-            "Wait until every reachable server has stored a published key or, with --local, until the coordinator has "
-            "committed the write."
-        ),
-    )
+    @click.option("--wait", "waits", is_flag=True, help=text)
     @click.option(
         "--timeout",
         type=options.Duration(),

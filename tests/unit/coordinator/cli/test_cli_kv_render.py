@@ -629,7 +629,7 @@ def test_a_leading_slash_with_a_key_prefix_draws_a_hint(cli):
         ("/kv/apps/shop/port/", ""),
     ],
 )
-def test_the_closest_prefix_is_found_beside_a_large_folder(prefix, expected):
+def test_the_closest_prefix_is_found_despite_a_large_folder(prefix, expected):
     keys = [*(f"/kv/apps/big/{number:04}" for number in range(500)), "/kv/apps/shop/limits/a", "/kv/apps/shop/port"]
 
     def list_keys(folder, after):
