@@ -155,6 +155,7 @@ IN_DOCUMENTS: Final = (
     *keys(10, "Keys.schemas"),
     *parameters(4, "process", "keys"),
     *parameters(2, "mic", "etcd_certificates"),
+    *parameters(10, "mic", "etcd_plain_port", "certificate", "certificate_key"),
     *parameters(4, "ic", "etcd_port", "etcd_tokens"),
     *parameters(5, "ic", "etcd_scopes", readers=_SERVED),
 

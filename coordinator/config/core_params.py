@@ -53,6 +53,39 @@ class MicParams(role.Params, frozen=True):
             )
         ),
     ] = True
+    etcd_plain_port: Annotated[
+        Port | None,
+        msgspec.Meta(
+            description=(
+                "A second port for the etcd API, without TLS. It accepts only tokens that are limited to keys, and "
+                "requires `etcd_port`."
+            )
+        ),
+    ] = None
+    certificate: Annotated[
+        str,
+        msgspec.Meta(
+            description=(
+                "The path of a PEM file on the server with a certificate and its chain. `etcd_port` presents this "
+                "certificate to clients that request one of the host names in the certificate."
+            )
+        ),
+    ] = ""
+    certificate_key: Annotated[
+        str, msgspec.Meta(description="The path of a PEM file with the private key for `certificate`.")
+    ] = ""
+
+    def __post_init__(self) -> None:
+        _check_certificate_paths(self.certificate, self.certificate_key)
+        if self.etcd_port is None and self.certificate:
+            raise ValueError("certificate requires etcd_port, which is the only port that presents it")
+        if self.etcd_port is None and self.etcd_plain_port is not None:
+            raise ValueError("etcd_plain_port requires etcd_port, through which the coordinators forward requests")
+
+
+def _check_certificate_paths(*paths: str) -> None:
+    if any(paths) and not all(path.startswith("/") for path in paths):
+        raise ValueError("certificate and certificate_key must be set together, and both must be absolute paths")
 
 
 class IcParams(role.Params, frozen=True):
@@ -125,6 +158,4 @@ class WsParams(role.Params, frozen=True):
     ] = ""
 
     def __post_init__(self) -> None:
-        paths = self.certificate, self.certificate_key
-        if any(paths) and not all(path.startswith("/") for path in paths):
-            raise ValueError("certificate and certificate_key must be set together, and both must be absolute paths")
+        _check_certificate_paths(self.certificate, self.certificate_key)

@@ -15,7 +15,7 @@ from coordinator.config import admin_access, core_params, document_pair, expansi
 from tiercast.common import wording
 
 _WORDS = {core_params.MIC: "coordinator", core_params.WS: "web"}
-_ETCD = ("etcd_port", "etcd_certificates")
+_ETCD = ("etcd_port", "etcd_certificates", "etcd_plain_port")
 _COPIED = {core_params.MIC: ("port", *_ETCD), core_params.WS: ("port",)}
 """The parameters that a new role takes from the first role of its type. A certificate is a file on one server."""
 _Plain = Mapping[str, Any]

@@ -41,8 +41,7 @@ def _port(params: Any) -> tuple[int, ...]:  # noqa: ANN401 the type's own params
 
 
 def _mic_ports(params: Any) -> tuple[int, ...]:  # noqa: ANN401 as above
-    etcd = () if params.etcd_port is None else (params.etcd_port,)
-    return (params.port, limits.PORT_RAFT, *etcd)
+    return (params.port, limits.PORT_RAFT, *filter(None, (params.etcd_port, params.etcd_plain_port)))
 
 
 def _ic_ports(params: Any) -> tuple[int, ...]:  # noqa: ANN401 as above

@@ -5,7 +5,7 @@ from typing import Any, Final
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator.api.etcd import refusals, service
+from coordinator.api.etcd import client_certificates, refusals, service
 from coordinator.config import core_params, expansion, topology
 from coordinator.domains import accounts
 from coordinator.mic.state import membership
@@ -60,14 +60,15 @@ async def defragment(call: service.Call) -> Any:
 
 
 async def member_list(call: service.Call) -> Any:
-    """List every coordinator with the address of its `etcd_port`. Clients use these addresses as their endpoints."""
+    """List every coordinator with its address for the client's kind of port. Clients use these as their endpoints."""
     ctx = call.ctx
     admissions = membership.by_name(ctx.state.content)
+    scheme, parameter = ("http", "etcd_plain_port") if call.is_plain else ("https", "etcd_port")
     members = []
     for instance in topology.roles_of_type(ctx.state.expanded, core_params.MIC):
         assert instance.server is not None, "instances are placed"
         admission = admissions.get(instance.server)
-        port = instance.params.get("etcd_port")
+        port = instance.params.get(parameter)
         # Clients keep these addresses, so a server whose address can change is listed by its name.
         host = instance.server if instance.address == expansion.ANY_ADDRESS else instance.address
         members.append(
@@ -75,7 +76,7 @@ async def member_list(call: service.Call) -> Any:
                 ID=service.numeric_id(instance.server if admission is None else admission.server_id),
                 name=instance.server,
                 peerURLs=[f"https://{endpoints.Endpoint(host, limits.PORT_RAFT)}"],
-                clientURLs=[f"https://{endpoints.Endpoint(host, port)}"] if port else [],
+                clientURLs=[f"{scheme}://{endpoints.Endpoint(host, port)}"] if port else [],
             )
         )
     header = await service.build_header(ctx, rpc_pb2.ResponseHeader)
@@ -96,5 +97,7 @@ async def authenticate(call: service.Call) -> Any:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
     if request.name not in {account.name, account.qualified_name(ctx.master_domain)}:
         raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
+    if call.is_plain:
+        client_certificates.check_plain_token(account)
     header = await service.build_header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.AuthenticateResponse(header=header, token=request.password)

@@ -13,7 +13,9 @@ from typing import Any, Final
 from cryptography import x509
 
 from coordinator import names
+from coordinator.api.etcd import refusals
 from coordinator.domains import accounts
+from coordinator.mic.keyspace import key_access
 from coordinator.mic.request import context as request_context
 from coordinator.mic.state import token_table
 from coordinator.propagation.protocol import objects
@@ -22,6 +24,8 @@ from tiercast import errors
 
 AUTH_PROPERTY: Final = "x509_pem_cert"
 """The property of gRPC's auth context that holds the client certificate."""
+PLAIN_CONTEXT: Final = {"transport_security_type": [b"insecure"]}
+"""The auth context of a connection to the plain-text port."""
 PARSED: Final = 4096  # certificates in the cache
 
 
@@ -52,7 +56,7 @@ class ClientCertificateChecker:
         """Return the ID of the token that the caller's certificate represents, or an empty string for a server's
         certificate. Unlike `token_id`, this method does not check that the token is still valid.
         """
-        if not self.required:
+        if not self.required or is_plain(context):
             return ""
         pems = context.auth_context().get(AUTH_PROPERTY, ())
         identity = self._read(pems[0] if pems else b"")
@@ -105,6 +109,20 @@ class ClientCertificateChecker:
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         check_issuer(issuer, self._at.state.content.trust.content.roots, owner)
+
+
+def is_plain(context: Any) -> bool:
+    """Return whether a call has arrived without TLS, in which case its token alone authenticates the caller."""
+    return context.auth_context() is PLAIN_CONTEXT
+
+
+def check_plain_token(person: accounts.Person) -> None:
+    """Raise `NotAllowedError` unless a token is limited to keys. Whoever overhears it can use it for the whole API."""
+    if {scope.area for scope in person.scopes} != {key_access.AREA}:
+        raise refusals.ExposedTokenError(
+            "the plain-text port accepts only tokens that are limited to keys; create one with `tiercast admin token "
+            f"create NAME --scope kv:PREFIX/:rw`, and revoke the token {person.token} if it may have been overheard"
+        )
 
 
 def needs_own_check(certified: str, token: str) -> bool:

@@ -28,6 +28,8 @@ from tiercast import errors
 
 CLIENT: Final = b"tiercast-client"
 CERTIFICATE: Final = b"tiercast-certificate"
+PLAIN: Final = b"plain"
+"""The value of the header `CERTIFICATE` for a client of the plain-text port."""
 CHECK: Final = "/check"
 """The suffix of a method's path that only checks the caller's permission for the method."""
 TOKEN_CHARACTERS: Final = 4096  # no valid token is as long
@@ -35,7 +37,8 @@ TOKEN_CHARACTERS: Final = 4096  # no valid token is as long
 
 def headers(path: str, context: Any) -> bytes:
     """Return the header block that forwards a client's call to the method with this path."""
-    certificate = next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), b"")
+    absent = PLAIN if client_certificates.is_plain(context) else b""
+    certificate = next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), absent)
     return _encode_headers(path, context.peer(), certificate, context.token[:TOKEN_CHARACTERS])
 
 
@@ -113,6 +116,8 @@ class _Call(grpc_server.Call):
 
     def auth_context(self) -> dict[str, list[bytes]]:
         certificate = self.stream.headers.get(CERTIFICATE)
+        if certificate == PLAIN:
+            return client_certificates.PLAIN_CONTEXT
         return {client_certificates.AUTH_PROPERTY: [certificate.replace(b",", b"\n")]} if certificate else {}
 
 

@@ -65,9 +65,10 @@ class Server:
         """Is set when the last call of a closing server ends."""
 
     async def serve(
-        self, connected: socket.socket, context: ssl.SSLContext, client: connections.ClientConnection
+        self, connected: socket.socket, context: ssl.SSLContext | None, client: connections.ClientConnection
     ) -> None:
-        """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
+        """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails. If `context` is
+        None, the connection has no TLS.
 
         Thousands of clients may reconnect at the same time after a change of leader. TLS handshakes are therefore
         computed in short time slices, so that the store on this coordinator can still send its heartbeats.
@@ -78,7 +79,12 @@ class Server:
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         tcp.limit_unsent(connected, http2.BURST_BYTES)
         connection = Connection(self, client)
-        await tls_transport.start(connected, context, connection, server_side=True, may_reject=False)
+        if context is None:
+            connection.auth_context = client_certificates.PLAIN_CONTEXT
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await connection.loop.connect_accepted_socket(lambda: connection, connected)
+        else:
+            await tls_transport.start(connected, context, connection, server_side=True, may_reject=False)
         try:
             await connection.lost.wait()
         finally:
@@ -147,7 +153,8 @@ class Connection(asyncio.Protocol):
         self._timer = self.loop.call_later(limits.KV_ETCD_IDLE_S, self._close_if_idle)
         address, port = (transport.get_extra_info("peername") or ("", 0))[:2]
         self.peer = f"ipv6:[{address}]:{port}" if ":" in address else f"ipv4:{address}:{port}"
-        self.auth_context = client_certificates.auth_context(transport.get_extra_info("ssl_object"))
+        if (session := transport.get_extra_info("ssl_object")) is not None:
+            self.auth_context = client_certificates.auth_context(session)
         if self.server.is_closing:
             self.close()
         self._flush()

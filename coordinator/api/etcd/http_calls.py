@@ -141,7 +141,12 @@ class _Http1Call(responders.Responder):
         self.response_claim.release()
 
 
-def application(serve: Serve, server: http2_server.Server) -> web.Application:
+class _PlainHttp1Call(_Http1Call):
+    def auth_context(self) -> dict[str, list[bytes]]:
+        return client_certificates.PLAIN_CONTEXT
+
+
+def application(serve: Serve, server: http2_server.Server, *, is_plain: bool = False) -> web.Application:
     """Create the application that passes every HTTP/1.1 request to `serve`. The requests share the limits on
     connections and responses with the HTTP/2 `server` of the same port.
     """
@@ -150,7 +155,7 @@ def application(serve: Serve, server: http2_server.Server) -> web.Application:
     async def handle(request: web.Request) -> web.StreamResponse:
         server.client_connections.mark_request_seen(request.protocol)
         with contextlib.ExitStack() as held:
-            call = _Http1Call(request, server, budget, held)
+            call = (_PlainHttp1Call if is_plain else _Http1Call)(request, server, budget, held)
             await serve(call)
         return call.response
 

@@ -1,13 +1,16 @@
-"""Listens for gRPC and JSON requests to the etcd API over mutual TLS, and lists the supported methods in `ROWS`.
+"""Listens for gRPC and JSON requests to the etcd API over mutual TLS or in plain text, and lists the supported
+methods in `ROWS`.
 
 The client certificate identifies the calling machine, and the token in the metadata identifies the account.
 """
 
+import functools
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
+import anyio
 import msgspec
 from aetcd.rpc import rpc_pb2
 from aiohttp import web
@@ -46,6 +49,7 @@ _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Wat
 _CLUSTER, _MAINTENANCE, _AUTH = "etcdserverpb.Cluster", "etcdserverpb.Maintenance", "etcdserverpb.Auth"
 _LOCK, _ELECTION = "v3lockpb.Lock", "v3electionpb.Election"
 _Row = service.MethodSpec
+_PREFACE_START: Final = b"PRI "
 
 ROWS: Final[tuple[service.MethodSpec, ...]] = (
     _Row(_KV, "Range", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse, _V.KV_GET, kv.range_),
@@ -91,6 +95,8 @@ class Tls(msgspec.Struct, frozen=True):
     cert: bytes
     key: bytes
     roots: bytes
+    for_host: Callable[[str | None], tuple[bytes, bytes] | None] | None = None
+    """Returns another certificate and key for a client that requests a certain host name."""
 
 
 class _HttpVersionSwitch:
@@ -101,8 +107,8 @@ class _HttpVersionSwitch:
     def __init__(self, port: "Port", given: Callable[[], Tls], *, certificates: bool) -> None:
         self._server, self._divert = port.http2, port.divert
         self._given = given
-        self._certificates = certificates
-        self._last: dict[str, tuple[Tls, ssl.SSLContext]] = {}
+        # Two versions of HTTP, each with the cluster's and the operator's certificate.
+        self._build_context = functools.lru_cache(4)(functools.partial(_tls_context, certificates=certificates))
 
     async def serve_other(self, connected: socket.socket, client_connection: connections.ClientConnection) -> bool:
         size = client_hello.first_record_size(await tcp.peek(connected, client_hello.RECORD_HEAD_BYTES))
@@ -116,14 +122,38 @@ class _HttpVersionSwitch:
 
     def context(self, protocol: str = "http/1.1") -> ssl.SSLContext:
         settings = self._given()
-        if protocol not in self._last or self._last[protocol][0] != settings:
-            context = tls.https_context(settings.cert, settings.key)
-            context.verify_mode = ssl.CERT_REQUIRED if self._certificates else ssl.CERT_NONE
-            context.load_verify_locations(cadata=settings.roots.decode("ascii"))
-            context.set_alpn_protocols([protocol])
-            context.num_tickets = 0  # a resumed session would show the certificate of another day
-            self._last[protocol] = settings, context
-        return self._last[protocol][1]
+        context = self._build_context(protocol, settings.cert, settings.key, settings.roots)
+
+        def select(connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
+            if settings.for_host is not None and (pair := settings.for_host(name)):
+                connection.context = self._build_context(protocol, *pair, settings.roots)
+
+        context.sni_callback = None if settings.for_host is None else select
+        return context
+
+
+def _tls_context(protocol: str, cert: bytes, key: bytes, roots: bytes, *, certificates: bool) -> ssl.SSLContext:
+    context = tls.https_context(cert, key)
+    context.verify_mode = ssl.CERT_REQUIRED if certificates else ssl.CERT_NONE
+    context.load_verify_locations(cadata=roots.decode("ascii"))
+    context.set_alpn_protocols([protocol])
+    context.num_tickets = 0  # a resumed session would show the certificate of another day
+    return context
+
+
+class _PlainSwitch:
+    """Chooses HTTP/2 for each connection to the plain-text port that begins with the preface of HTTP/2."""
+
+    def __init__(self, server: http2_server.Server) -> None:
+        self._server = server
+
+    async def serve_other(self, connected: socket.socket, client_connection: connections.ClientConnection) -> bool:
+        if is_http2 := await tcp.peek(connected, len(_PREFACE_START)) == _PREFACE_START:
+            await self._server.serve(connected, None, client_connection)
+        return is_http2
+
+    def context(self) -> None:
+        return None
 
 
 class Port:
@@ -144,7 +174,7 @@ class Port:
         self.http2 = http2_server.Server(
             self._begin, connections.ClientConnections(descriptors.raise_limit(limits.KV_ETCD_CONNECTIONS))
         )
-        self._http: web.AppRunner | None = None
+        self._runners: list[web.AppRunner] = []
 
     def install(self, methods: Mapping[str, grpc_server.Method], serve_http: http_calls.Serve) -> None:
         """Set the handlers for all further calls, also on the open connections."""
@@ -166,14 +196,24 @@ class Port:
         """Start listening, and return the port number. The callback `given` supplies the current TLS settings for
         each new connection. Raises `InUseError` if the port cannot be opened.
         """
-        switch = _HttpVersionSwitch(self, given, certificates=self._certificates)
-        app = http_calls.application(lambda call: self._serve_http(call), self.http2)  # noqa: PLW0108 see `install`
+        return await self._open(address, port, _HttpVersionSwitch(self, given, certificates=self._certificates))
+
+    async def listen_plain(self, address: str, port: int) -> int:
+        """Like `listen`, for a further port without TLS. Both ports share their methods and their limits."""
+        return await self._open(address, port, _PlainSwitch(self.http2))
+
+    async def _open(self, address: str, port: int, switch: connections.ProtocolSwitch) -> int:
+        app = http_calls.application(
+            lambda call: self._serve_http(call),  # noqa: PLW0108 see `install`
+            self.http2,
+            is_plain=isinstance(switch, _PlainSwitch),
+        )
         try:
-            self._http = await http_server.serve(app, address, port, None, switch)
+            self._runners.append(await http_server.serve(app, address, port, None, switch))
         except OSError as problem:
             reason = redaction.reason(problem)
             raise errors.InUseError(f"cannot listen at {address}:{port} for etcd's API: {reason}") from problem
-        return int(self._http.addresses[0][1])
+        return int(self._runners[-1].addresses[0][1])
 
     def measure(self, scope: limit_usage.Scope = limit_usage.ETCD_PORT) -> Iterator[limit_usage.Usage]:
         server, clients = self.http2, self.http2.client_connections
@@ -185,8 +225,10 @@ class Port:
     async def close(self) -> None:
         """Stop the listener; requests in progress have one second to finish."""
         await self.http2.close(1.0)
-        if self._http is not None:
-            await self._http.cleanup()
+        runners, self._runners = self._runners, []
+        async with anyio.create_task_group() as tasks:
+            for runner in runners:
+                tasks.start_soon(runner.cleanup)
 
 
 class Listener(Port):

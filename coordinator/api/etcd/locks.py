@@ -20,6 +20,7 @@ from coordinator.host import logs
 from coordinator.mic.keyspace import transactions as keyspace_transactions
 from coordinator.mic.kv import leases, operations
 from coordinator.mic.request import context
+from coordinator.mic.state import keys as state_keys
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import kv
@@ -179,11 +180,14 @@ async def _find_place(access: operations.Access, prefix: bytes, key: bytes) -> t
 
 
 async def _withdraw(access: operations.Access, key: bytes, contender: _Contender) -> None:
-    """Delete the key of a waiter whose last call has been cancelled."""
+    """Delete the key of a waiter whose last call has been cancelled. The standbys also cancel their calls when this
+    coordinator loses its lease, so the key stays in that case.
+    """
     async with contender.writing:
         if contender.is_waiter and not contender.has_acquired and not contender.calls:
             try:
-                deletion = keyspace_transactions.Branches(success=(commands.delete(key),), author=access.author)
+                is_leading = commands.Compare(state_keys.LEASE, commands.Target.CREATE, commands.Relation.GREATER, 0)
+                deletion = keyspace_transactions.Branches((is_leading,), (commands.delete(key),), author=access.author)
                 await access.space.commit(deletion)
             except errors.TiercastError as error:
                 _LOG.warning("the key of a cancelled lock request stays until its lease ends", reason=error.message)

@@ -47,8 +47,13 @@ class Port(listener.Listener):
             if self.route.is_closed:  # a standby never forwards the calls of another standby
                 await self.http2.serve(connected, self._own.context_for(self._protocol, server_side=True), client)
             return True
-        if self.route.is_closed or await self.route.can_forward():
-            return False
+        try:
+            if self.route.is_closed or await self.route.can_forward():
+                return False
+        except TimeoutError:
+            if protocols and b"http/1.1" not in protocols:
+                raise  # a gRPC client then tries another coordinator
+            return False  # `/livez` must succeed without a leader
         client.begun = True
         with self.http2.client_connections.mark_busy(client.inner):
             await self._pass_through(connected)

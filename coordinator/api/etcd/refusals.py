@@ -26,6 +26,10 @@ class LeaderLostError(EtcdError):
     status = _CODE.UNAVAILABLE
 
 
+class ExposedTokenError(errors.NotAllowedError):
+    """A token that is not limited to keys has been sent to the plain-text port."""
+
+
 def etcd_error(status: grpc.StatusCode, message: str) -> EtcdError:
     """Create an error with this gRPC status and message, for the caller to raise. etcd clients identify errors by
     these two values.
@@ -88,7 +92,7 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
     if isinstance(error, EtcdError):
         return error.status, error.message
     status, etcd_message = _BY_CODE.get(error.code, (_CODE.INVALID_ARGUMENT, ""))
-    if isinstance(error, ceilings.LimitError):  # etcd has no such limit, so its text would mislead
+    if isinstance(error, ceilings.LimitError | ExposedTokenError):  # etcd has no such rule, so its text would mislead
         etcd_message = ""
     return status, etcd_message or f"tiercast: {error.message}"
 

@@ -52,6 +52,8 @@ class Call(msgspec.Struct, frozen=True):
     """The protobuf message that the client sent."""
     is_closing: Callable[[], bool] = lambda: False
     """Returns whether the service is closing. If it is not, a cancellation of the handler comes from the client."""
+    is_plain: bool = False
+    """Whether the client uses the plain-text port."""
 
 
 _Answer = TypeVar("_Answer")
@@ -186,8 +188,9 @@ class Service(Dispatcher):
     def _unary_handler(self, row: MethodSpec, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
             try:
+                is_plain = client_certificates.is_plain(context)
                 return await self._run_authorized(
-                    row, context, lambda position, caller: act(Call(position, caller, request))
+                    row, context, lambda position, caller: act(Call(position, caller, request, is_plain=is_plain))
                 )
             except errors.TiercastError as error:
                 await context.abort(*refusals.status_and_message(error))
@@ -247,7 +250,7 @@ class Service(Dispatcher):
         revoked.
         """
         certificate = tuple(context.auth_context().get(client_certificates.AUTH_PROPERTY, ()))
-        credentials = row.method, context.token, certificate
+        credentials = row.method, context.token, certificate, client_certificates.is_plain(context)
         while True:
             await anyio.sleep(AGAIN_S * (1 - SHARED_CHECK))
             now = anyio.current_time()
@@ -272,10 +275,12 @@ class Service(Dispatcher):
         """Authenticate and authorize the caller of a method, and then return the result of `act`. Raises
         `UnauthenticatedError`, `IdentityError` or `NotAllowedError` if the caller is rejected.
         """
-        source = context.peer()
-        if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
+        source, is_plain = context.peer(), client_certificates.is_plain(context)
+        if row.verb is None and ((self.certificates.required and not is_plain) or row.method == AUTHENTICATE):
             await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
+        if is_plain:
+            act = functools.partial(_act_without_tls, act)
         token, token_id = context.token, self.certificates.unverified_token_id(context)
         if client_certificates.needs_own_check(token_id, token):
             await self.certificates.check_token(token_id)  # otherwise `run_authorized` checks this very token
@@ -300,6 +305,15 @@ def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
+
+
+async def _act_without_tls(
+    act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[_Answer]],
+    ctx: request_context.RequestContext,
+    caller: request_context.Caller,
+) -> _Answer:
+    client_certificates.check_plain_token(caller.person)
+    return await act(ctx, caller)
 
 
 async def _return_context_and_caller(

@@ -29,6 +29,8 @@ class _Shortcuts:
         return {"/etcdserverpb.KV/Put": self._start_put, "/etcdserverpb.KV/Range": self._start_range}
 
     def _of_caller(self, call: grpc_server.Call) -> single_keys.Shortcut | None:
+        if client_certificates.is_plain(call):  # only the ordinary handler checks that the token is limited to keys
+            return None
         token, certified = call.token, self._certificates.unverified_token_id(call)
         return None if client_certificates.needs_own_check(certified, token) else self._open(token, certified)
 

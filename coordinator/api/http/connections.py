@@ -217,8 +217,8 @@ class ProtocolSwitch(typing.Protocol):
     connection.
     """
 
-    def context(self) -> ssl.SSLContext:
-        """Return the TLS context for the next HTTP/1.1 connection."""
+    def context(self) -> ssl.SSLContext | None:
+        """Return the TLS context for the next HTTP/1.1 connection, or None if the port has no TLS."""
         ...
 
     async def serve_other(self, connected: socket.socket, client: ClientConnection) -> bool:

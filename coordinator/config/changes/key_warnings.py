@@ -1,8 +1,9 @@
-"""Warns about roles that lose access to published keys, about keys that lose their history or their schema, and about
-site relays that ignore the scopes of tokens. The module is pure.
+"""Warns about roles that lose access to published keys, about keys that lose their history or their schema, about
+site relays that ignore the scopes of tokens, and about etcd ports without TLS. The module is pure.
 """
 
 import functools
+import ipaddress
 from collections.abc import Container, Iterable, Iterator
 
 from coordinator import names
@@ -33,6 +34,19 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[
             f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
             "set `etcd_scopes: true` to enforce the tokens' scopes, or `etcd_scopes: false` to hide this warning"
         )
+    coordinators = new.by_type.get(core_params.MIC, ())
+    if exposed := [one.name for one in coordinators if one.params.get("etcd_plain_port") and not _is_loopback(one)]:
+        yield (
+            f"the `etcd_plain_port` of {wording.listing(exposed)} has no TLS and does not listen on loopback, so "
+            "anyone on the network can read and alter its clients' keys, and can copy their tokens"
+        )
+
+
+def _is_loopback(placed: expansion.PlacedRole) -> bool:
+    try:
+        return ipaddress.ip_address(placed.address).is_loopback
+    except ValueError:
+        return False
 
 
 def _lost_safeguards(old: model.Document, new: model.Document) -> Iterator[str]:

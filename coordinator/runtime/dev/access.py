@@ -15,6 +15,7 @@ from tiercast.connection import api_client, contexts, https, selection
 
 ACCOUNT = "dev"
 TOKEN, KEY, CERTIFICATE, CA = "token", "key.pem", "cert.pem", "ca.pem"
+KEYS_TOKEN = "keys-token"  # noqa: S105 the name of a file
 LOGIN_S = 60.0  # the login only creates the token
 
 
@@ -56,7 +57,29 @@ def variables(place: directory.Directory, prepared: system.System, own: contexts
         "ETCDCTL_CERT": str(place.client / CERTIFICATE),
         "ETCDCTL_KEY": str(place.client / KEY),
     }
+    if prepared.ports.etcd_plain:
+        etcdctl = {
+            "ETCDCTL_ENDPOINTS": f"http://{document.ADDRESS}:{prepared.ports.etcd_plain}",
+            "ETCDCTL_USER": f"{ACCOUNT}:{_provide_keys_token(place, own)}",
+        }
     return tiercast | etcdctl if prepared.ports.etcd else tiercast
+
+
+def _provide_keys_token(place: directory.Directory, own: contexts.Context) -> str:
+    """Return a token that is limited to keys, as the plain-text port requires. A stored one is used while it works."""
+    files = disk.DirectoryDisk(place.client)
+    if token := (files.read(KEYS_TOKEN) or b"").decode("ascii", "replace").strip():
+        try:
+            _call(msgspec.structs.replace(own, token=token), api_client.Ask(path=f"{api_client.ADMIN}/whoami"))
+        except api_client.ProblemError as error:
+            if api_client.code_of(error) in errors.RECOVERABLE:
+                raise
+        else:
+            return token
+    request = people.CreateToken(name=ACCOUNT, ttl_s=limits.TOKEN_TTL_MAX_S, scopes=("kv",))
+    token = _post(own, f"{api_client.ADMIN}/access/tokens", request).as_(people.Issued).token
+    files.write(KEYS_TOKEN, token.encode())
+    return token
 
 
 def login_link(own: contexts.Context) -> tuple[str, float]:
@@ -96,8 +119,12 @@ def _reset_account(place: directory.Directory, prepared: system.System) -> conte
 
 def _post(caller: contexts.Context, path: str, request: msgspec.Struct | None) -> api_client.Answer:
     body = b"" if request is None else msgspec.json.encode(request)
+    return _call(caller, api_client.post(path, body, secrets.token_hex(16)))
+
+
+def _call(caller: contexts.Context, ask: api_client.Ask) -> api_client.Answer:
     client = https.HttpsClient(caller)
     try:
-        return client.call(api_client.post(path, body, secrets.token_hex(16)))
+        return client.call(ask)
     finally:
         client.close()

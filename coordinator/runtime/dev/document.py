@@ -18,6 +18,7 @@ class Ports(msgspec.Struct, frozen=True):
     mic: int = 0
     ws: int = 0
     etcd: int = 0
+    etcd_plain: int = 0
 
 
 def initial(ports: Ports) -> model.Document:
@@ -30,13 +31,18 @@ def initial(ports: Ports) -> model.Document:
 def ports_of(document: model.Document) -> Ports:
     """Return the ports that a document gives the development server."""
     mic, ws = (_own_role(document, kind).params for kind in (core_params.MIC, core_params.WS))
-    return Ports(mic.get("port", limits.PORT_MIC), ws.get("port", limits.PORT_WS), mic.get("etcd_port") or 0)
+    etcd = (mic.get(name) or 0 for name in ("etcd_port", "etcd_plain_port"))
+    return Ports(mic.get("port", limits.PORT_MIC), ws.get("port", limits.PORT_WS), *etcd)
 
 
 def with_ports(document: model.Document, ports: Ports) -> model.Document:
     """Return a document in which the development server has other ports."""
     changes: dict[names.RoleTypeName, dict[str, int | None]] = {
-        core_params.MIC: {"port": ports.mic, "etcd_port": ports.etcd or None},
+        core_params.MIC: {
+            "port": ports.mic,
+            "etcd_port": ports.etcd or None,
+            "etcd_plain_port": ports.etcd_plain or None,
+        },
         core_params.WS: {"port": ports.ws},
     }
     roles = dict(document.roles)

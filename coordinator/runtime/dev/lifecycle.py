@@ -21,7 +21,9 @@ _FOREIGN = ("ETCDCTL_", "TIERCAST_SOCKET")
 """The inherited variables that would lead a command to another system."""
 
 
-def run(path: pathlib.Path | None, command: Sequence[str], *, is_discoverable: bool) -> int:
+def run(
+    path: pathlib.Path | None, command: Sequence[str], *, is_discoverable: bool, plain_port: int | None = None
+) -> int:
     """Run a server until `command` exits or a signal arrives, and return the exit code. See `processes` for why this
     function returns in two processes.
     """
@@ -31,7 +33,7 @@ def run(path: pathlib.Path | None, command: Sequence[str], *, is_discoverable: b
             return supervisor
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(supervisor.kill_descendants)
-            return _Run(supervisor, place, path, cleanup).serve(command, is_discoverable=is_discoverable)
+            return _Run(supervisor, place, path, cleanup).serve(command, plain_port, is_discoverable=is_discoverable)
 
 
 class _Run:
@@ -49,10 +51,10 @@ class _Run:
         self._agent = agent.Agent(supervisor, place)
         cleanup.callback(lambda: self._agent.stop(is_orphaned=self._signal == processes.Notice.ORPHANED))
 
-    def serve(self, command: Sequence[str], *, is_discoverable: bool) -> int:
+    def serve(self, command: Sequence[str], plain_port: int | None, *, is_discoverable: bool) -> int:
         from coordinator.runtime.dev import access, system  # noqa: PLC0415 loaded while the agent loads its own code
 
-        prepared = system.prepare(self._place.server, self._cleanup)
+        prepared = system.prepare(self._place.server, self._cleanup, plain_port)
         if prepared.has_moved:
             click.echo("the server has other ports than at its last start, so export the new variables", err=True)
         try:

@@ -33,10 +33,14 @@ class System(msgspec.Struct, frozen=True):
         return f"System({self.ports!r})"
 
 
-def prepare(layout: settings.ServerDirectoryLayout, reservations: contextlib.ExitStack) -> System:
-    """Make a server's directory ready to start. The ports stay reserved until `reservations` is closed."""
+def prepare(
+    layout: settings.ServerDirectoryLayout, reservations: contextlib.ExitStack, plain_port: int | None = None
+) -> System:
+    """Make a server's directory ready to start. The ports stay reserved until `reservations` is closed. `plain_port` is
+    the etcd port without TLS: 0 for any free port, or None to keep it closed.
+    """
     if not layout.identity.is_dir():
-        return _create(layout, _reserve_ports(document.Ports(), reservations))
+        return _create(layout, _reserve_ports(document.Ports(), reservations, plain_port))
     lock.DirectoryLock(layout.root).release()
     stored = server_state.load(layout, clock.SystemClock())
     if stored.body is None:
@@ -45,7 +49,7 @@ def prepare(layout: settings.ServerDirectoryLayout, reservations: contextlib.Exi
             hint="start it with the version of Tiercast that has created it, or choose another directory",
         )
     former = document.ports_of(model.decode(stored.body))
-    ports = _reserve_ports(former, reservations)
+    ports = _reserve_ports(former, reservations, plain_port)
     if ports != former:
         _move(layout, ports)
     return System(ports, b"".join(stored.content.trust.content.roots), has_moved=ports != former)
@@ -84,10 +88,23 @@ def _move(layout: settings.ServerDirectoryLayout, ports: document.Ports) -> None
         shutil.rmtree(copy)
 
 
-def _reserve_ports(wanted: document.Ports, reservations: contextlib.ExitStack) -> document.Ports:
+def _reserve_ports(
+    wanted: document.Ports, reservations: contextlib.ExitStack, plain_port: int | None
+) -> document.Ports:
     has_etcd_api = all(map(importlib.util.find_spec, ETCD_MODULES))
+    if plain_port is not None and not has_etcd_api:
+        raise errors.UsageError(
+            "--etcd-plain-port needs the dependencies of the etcd API",
+            hint="run `pip install '.[etcd-api]'` in the checkout",
+        )
+    plain = 0 if plain_port is None else _reserve(plain_port or wanted.etcd_plain, reservations)
+    if plain_port and plain != plain_port:
+        raise errors.InUseError(
+            f"cannot listen on {document.ADDRESS}:{plain_port}", hint="choose another port, or 0 for any free one"
+        )
+    wanted = document.Ports(*(0 if port == plain else port for port in msgspec.structs.astuple(wanted)))
     mic, ws = _reserve(wanted.mic, reservations), _reserve(wanted.ws, reservations)
-    return document.Ports(mic, ws, _reserve(wanted.etcd, reservations) if has_etcd_api else 0)
+    return document.Ports(mic, ws, _reserve(wanted.etcd, reservations) if has_etcd_api else 0, plain)
 
 
 def _reserve(wanted: int, reservations: contextlib.ExitStack) -> int:

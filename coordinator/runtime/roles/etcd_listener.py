@@ -22,7 +22,7 @@ from coordinator.mic import service
 from coordinator.mic.kv import limit_usage
 from coordinator.propagation import site_reader
 from coordinator.runtime import server_state
-from coordinator.runtime.roles import etcd_relay
+from coordinator.runtime.roles import etcd_relay, own_certificate
 from coordinator.store import port as store_port
 from coordinator.trust import authority, certificates
 from tiercast import errors
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from coordinator.api.etcd import listener, member_port
 
 RENEWED_S = 30 * 86400.0  # of a certificate that is valid for a year
+RELOAD_S = 60.0  # between two readings of the operator's certificate
 _LOG = logs.Log("etcd_api")
 
 
@@ -45,7 +46,7 @@ class Port(Closable, Protocol):
     """The etcd port of the leader or of a standby."""
 
     problem: role.Report | None
-    """Why the port is closed, or None while it serves."""
+    """Why the port is closed or its certificate needs attention, or None."""
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -73,7 +74,7 @@ class ConfiguredPort:
 
     @property
     def problem(self) -> role.Report | None:
-        """Why the port is closed although the parameters ask for it."""
+        """Why the port is not as the parameters ask."""
         return None if self._port is None else self._port.problem
 
     async def serve(self, opener: Opener | None) -> None:
@@ -118,12 +119,19 @@ class _Unavailable:
 class _MemberPort:
     """The port of a standby or of the leader, with its certificate."""
 
-    def __init__(self, server: "member_port.Port", number: int, context: role.Context, member: Member) -> None:
+    def __init__(
+        self, server: "member_port.Port", params: core_params.MicParams, context: role.Context, member: Member
+    ) -> None:
         self.problem: role.Report | None = None
-        self._server, self._number, self._context, self._member = server, number, context, member
+        self._server, self._params, self._context, self._member = server, params, context, member
+        self._unopened: dict[int | None, Callable[[str, int], Awaitable[int]]] = {
+            params.etcd_port: functools.partial(server.listen, given=self._current_tls),
+            params.etcd_plain_port: server.listen_plain,
+        }
+        self._own_certificate = own_certificate.OwnCertificate()
         self._served: service.Mic | None = None
         self._issued: tuple[object, float, bytes, bytes] | None = None
-        self._is_closed = False
+        self._closed = anyio.Event()
         self._lock = anyio.Lock(fast_acquire=True)
 
     def lead(self, served: service.Mic) -> None:
@@ -159,31 +167,44 @@ class _MemberPort:
             key = certificates.new_key()
             cert = authority.issue_https(keys, certificates.public_pem(key), addresses, names, wall)
             self._issued = subject, wall, cert, key
-        return listener.Tls(*self._issued[2:], b"".join(roots))
+        for_host = self._own_certificate.pair_for_host if self._params.certificate else None
+        return listener.Tls(*self._issued[2:], b"".join(roots), for_host)
 
-    async def try_to_open(self) -> None:
-        earlier = self.problem
-        try:
-            await self._server.listen(self._context.address, self._number, self._current_tls)
-            self.problem = None
-        except errors.InUseError as error:
-            self.problem = role.Report(role.Health.DEGRADED, "port_taken", error.message)
-        if self.problem is None:
-            _LOG.info("serving the etcd API", address=self._context.address)
-        elif self.problem != earlier:
-            _LOG.error("cannot serve the etcd API", reason=self.problem.detail)
+    async def refresh(self) -> None:
+        """Load the operator's certificate, open the ports that are not open yet, and update `problem`."""
+        problem = self._reload_certificate()
+        for number, listen_at in tuple(self._unopened.items()):
+            try:
+                if number is not None:
+                    await listen_at(self._context.address, number)
+                    _LOG.info("serving the etcd API", address=self._context.address, port=number)
+                del self._unopened[number]
+            except errors.InUseError as error:
+                problem = role.Report(role.Health.DEGRADED, "port_taken", error.message)
+        earlier, self.problem = self.problem, problem
+        if problem != earlier:
+            self._context.changed()
+            if problem is not None and problem.health is role.Health.DEGRADED:
+                _LOG.error("cannot serve the etcd API as configured", reason=problem.detail)
 
-    async def keep_trying(self) -> None:
-        while self.problem is not None:
-            await anyio.sleep(etcd_relay.LISTEN_RETRY_S)
+    def _reload_certificate(self) -> role.Report | None:
+        if reason := self._own_certificate.reload(self._params):
+            return role.Report(role.Health.DEGRADED, "certificate", reason)
+        warning = self._own_certificate.expiry_warning(self._context.clock.wall())
+        return role.Report(role.Health.HEALTHY, role.CERTIFICATE_EXPIRES, warning) if warning else None
+
+    async def keep_refreshing(self) -> None:
+        while self._unopened or self._params.certificate:
+            is_degraded = self.problem is not None and self.problem.health is role.Health.DEGRADED
+            with anyio.move_on_after(etcd_relay.LISTEN_RETRY_S if is_degraded else RELOAD_S):
+                await self._closed.wait()
             async with self._lock:
-                if self._is_closed:
+                if self._closed.is_set():
                     return
-                await self.try_to_open()
-        self._context.changed()
+                await self.refresh()
 
     async def close(self) -> None:
-        self._is_closed = True
+        self._closed.set()
         async with self._lock:  # an attempt in progress must not leave the port open
             await self._server.close()
 
@@ -220,7 +241,7 @@ async def listen(
     try:
         from coordinator.api.etcd import forwarded_writes, leader_route, member_port  # noqa: F401, PLC0415 an extra
     except ImportError as missing:
-        if served is None:
+        if served is None and params.etcd_plain_port is None:
             proxy.on_changed = context.changed
             context.background(functools.partial(proxy.run, context.address, params.etcd_port))
             return proxy
@@ -232,14 +253,13 @@ async def listen(
         return _Unavailable()
     peering = leader_route.Peering(member.local_state.own, locator, local_address)
     server = member_port.Port(peering, proxy.pass_through, certificates=params.etcd_certificates)
-    port = _MemberPort(server, params.etcd_port, context, member)
+    port = _MemberPort(server, params, context, member)
     if served is None:
         context.background(functools.partial(_follow_leader, server, proxy))
     else:
         port.lead(served)
-    await port.try_to_open()
-    if port.problem is not None:
-        context.background(port.keep_trying)
+    await port.refresh()
+    context.background(port.keep_refreshing)
     return port
 
 

@@ -1,4 +1,4 @@
-"""Lets a `ws` role serve an operator-supplied certificate to browsers, in addition to the cluster's certificate.
+"""Lets a web role or an etcd port serve an operator-supplied certificate, in addition to the cluster's certificate.
 
 Invariants:
 
@@ -8,6 +8,7 @@ Invariants:
 - If the files are unusable, the previous certificate stays in use and the reason is reported.
 """
 
+import datetime as dt
 import pathlib
 import ssl
 
@@ -18,6 +19,7 @@ from coordinator.config import core_params
 from coordinator.trust import certificates, tls
 from tiercast.common import redaction
 
+EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
 _UNUSABLE = (OSError, ValueError, x509.ExtensionNotFound)  # an SSLError is an OSError
 
 
@@ -34,7 +36,7 @@ class OwnCertificate:
         self._seen: tuple[bytes, bytes] = b"", b""
         self._read: _LoadedCertificate | None = None
 
-    def reload(self, params: core_params.WsParams) -> str:
+    def reload(self, params: core_params.WsParams | core_params.MicParams) -> str:
         """Reload the certificate files named in `params`. Return an empty string on success, or the reason why the
         files are unusable.
         """
@@ -62,17 +64,26 @@ class OwnCertificate:
         """Return the Unix time at which the loaded certificate expires, or None if none is loaded."""
         return None if self._read is None else self._read.until
 
+    def expiry_warning(self, wall: float) -> str:
+        """Return a warning if the loaded certificate expires soon, and otherwise an empty string."""
+        if self._read is None or self._read.until >= wall + EXPIRY_WARNING_S:
+            return ""
+        return f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(self._read.until, dt.UTC):%Y-%m-%d}"
+
+    def pair_for_host(self, name: str | None) -> tuple[bytes, bytes] | None:
+        """Return the certificate and its key in PEM format if they are for this host name."""
+        if self._read is None or name is None:
+            return None
+        host_name = name.lower().rstrip(".")
+        return None if self._read.names.isdisjoint((host_name, f"*.{host_name.partition('.')[2]}")) else self._seen
+
     def select_for_host(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
         """Select the certificate for the host name that a TLS client requested. The method is used as
         `SSLContext.sni_callback`. A client that connects by IP address sends no host name, and receives the
         cluster's certificate.
         """
-        certificate = self._read
-        if certificate is None or name is None:
-            return
-        host_name = name.lower().rstrip(".")
-        if host_name in certificate.names or f"*.{host_name.partition('.')[2]}" in certificate.names:
-            connection.context = certificate.context
+        if self._read is not None and self.pair_for_host(name):
+            connection.context = self._read.context
 
 
 def _certificate_host_names(pem: bytes) -> frozenset[str]:

@@ -8,7 +8,6 @@ certificate is issued locally. Otherwise the coordinator issues it.
 Invariant: the coordinator checks every token itself and never trusts a `ws` role.
 """
 
-import datetime as dt
 import functools
 import ssl
 
@@ -31,7 +30,6 @@ from tiercast import errors
 from tiercast.common import endpoints, settings
 
 AGAIN_S = 1.0  # without a certificate no client can connect
-EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
 LONG_POLL_CHECK_S = 10.0
 RENEWAL_CHECK_S = 60.0  # interval of the check for renewal
 
@@ -191,9 +189,7 @@ class WsRole:
             self._ends.remove("own")
         else:
             self._ends.labels("own").set(self._own_certificate.expires_at)
-        until, expiry = self._own_certificate.expires_at, ""
-        if until is not None and until < self._context.clock.wall() + EXPIRY_WARNING_S:
-            expiry = f"its HTTPS certificate is valid until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d}"
+        expiry = self._own_certificate.expiry_warning(self._context.clock.wall())
         if expiry != self._expiry:
             self._expiry = expiry
             self._context.changed()

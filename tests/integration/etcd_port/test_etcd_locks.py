@@ -11,6 +11,8 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import listener, lock_messages, locks, service
+from coordinator.mic.state import keys
+from coordinator.store import commands
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.integration.etcd_port import test_etcd_api_json as gateway
 from tests.integration.etcd_port import test_etcd_api_programs as programs
@@ -180,6 +182,18 @@ async def test_a_waiter_keeps_its_key_when_the_port_closes(tmp_path):
         await client.until_queue(holder, waiter)
         await shop.listener.close()
         assert (await error_of(waiting))[0] == "UNAVAILABLE"
+        await until_calls(shop, 0)
+        assert {item.lease for item in (await shop.world.store.scan(b"/kv/job/")).items} == {holder, waiter}
+
+
+async def test_a_waiter_keeps_its_key_if_its_call_ends_after_the_coordinator_has_lost_its_lease(tmp_path):
+    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+        holder, waiter = await client.lease(), await client.lease()
+        await client.call("Lock", name=b"job", lease=holder)
+        waiting = client.call("Lock", name=b"job", lease=waiter)
+        await client.until_queue(holder, waiter)
+        await shop.world.store.commit(commands.Txn(success=(commands.delete(keys.LEASE),)))
+        waiting.cancel()
         await until_calls(shop, 0)
         assert {item.lease for item in (await shop.world.store.scan(b"/kv/job/")).items} == {holder, waiter}
 

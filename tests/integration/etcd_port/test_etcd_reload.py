@@ -2,8 +2,11 @@
 
 import socket
 import ssl
+import time
 
 import aiohttp
+import anyio
+import anyio.streams.tls
 import msgspec
 import pytest
 
@@ -11,7 +14,8 @@ from bench import ports
 from coordinator import role
 from coordinator.config import core_params
 from coordinator.runtime.relay import ic, relay_etcd
-from coordinator.runtime.roles import etcd_relay, mic
+from coordinator.runtime.roles import etcd_listener, etcd_relay, mic
+from coordinator.trust import authority, certificates
 from tests.integration.servers import test_mic_roles as roles
 from tests.support import conditions
 
@@ -103,3 +107,56 @@ async def test_a_change_does_not_wait_for_a_campaign(server):
         async with instance._campaign_lock:
             await change(instance, etcd_port=port)
         assert is_open(port)
+
+
+async def test_the_plain_port_opens_and_closes_in_place_and_does_not_hold_up_the_other(server):
+    own, port = ports.several(2)
+    async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=own, etcd_port=port)) as instance:
+        with socket.create_server((roles.C1, 0)) as other:
+            plain = other.getsockname()[1]
+            await change(instance, etcd_plain_port=plain)
+            await reaches(instance, "degraded", "port_taken")
+            assert is_open(port)
+        await reaches(instance, "healthy")
+        async with aiohttp.ClientSession() as session, session.get(f"http://{roles.C1}:{plain}/readyz") as response:
+            assert await response.text() == "ok\n"
+        await change(instance, etcd_plain_port=None)
+        assert (is_open(port), is_open(plain)) == (True, False)
+
+
+async def test_clients_of_its_host_name_get_the_operators_certificate_also_after_a_renewal(server, monkeypatch):
+    monkeypatch.setattr(etcd_listener, "RELOAD_S", 0.01)
+    (own, port), now, identity = ports.several(2), time.time(), server.directory / "identity"
+    files, operator = [server.directory / "own.crt", server.directory / "own.key"], authority.create_authority("x", now)
+
+    def issue(*names):
+        key = certificates.new_key()
+        files[1].write_bytes(key)
+        files[0].write_bytes(authority.issue_https(operator, certificates.public_pem(key), [], list(names), now))
+
+    async def handshake(name, ca_pem, protocol):
+        """Return the negotiated protocol, once the server has accepted the client's certificate."""
+        trust = ssl.create_default_context(cadata=ca_pem.decode())
+        trust.load_cert_chain(identity / "server.pem", identity / "server.key")
+        trust.set_alpn_protocols([protocol])
+        async with await anyio.connect_tcp(
+            roles.C1, port, ssl_context=trust, tls_hostname=name, tls_standard_compatible=False
+        ) as stream:
+            await stream.send(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert await stream.receive()
+            return stream.extra(anyio.streams.tls.TLSAttribute.alpn_protocol)
+
+    async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=own, etcd_port=port)) as instance:
+        await change(instance, certificate=str(files[0]), certificate_key=str(files[1]))
+        await reaches(instance, "degraded", "certificate")
+        issue("etcd.example.org")
+        await reaches(instance, "healthy")
+        for protocol in ("h2", "http/1.1"):
+            assert await handshake("etcd.example.org", operator.ca_pem, protocol) == protocol
+            assert await handshake(roles.C1, (identity / "ca.pem").read_bytes(), protocol) == protocol
+        issue("*.example.net")
+        await conditions.eventually(lambda: handshake("kv.example.net", operator.ca_pem, "h2"), ignoring=(OSError,))
+        anonymous = ssl.create_default_context(cadata=operator.ca_pem.decode())
+        async with aiohttp.ClientSession() as session:
+            with pytest.raises(aiohttp.ClientError):
+                await session.get(f"https://{roles.C1}:{port}/livez", ssl=anonymous, server_hostname="kv.example.net")

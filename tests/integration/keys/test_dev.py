@@ -286,3 +286,16 @@ def test_the_server_of_a_test_suite_is_not_discovered_and_stops_when_the_suite_i
         suite.send_signal(signal.SIGKILL)
     until(lambda: not user.processes(), "nothing stays running", START_S)
     assert user.files() == []
+
+
+@pytest.mark.etcd
+@pytest.mark.extended
+def test_the_plain_etcd_port_is_open_only_on_request_and_keeps_its_password(user):
+    words, script = ("dev", "--dir", "data"), 'echo "$ETCDCTL_ENDPOINTS $ETCDCTL_USER" && etcdctl put a 1'
+    first, second = (user.run(*words, "--etcd-plain-port", "0", "--", "sh", "-c", script) for _ in range(2))
+    assert re.fullmatch(r"http://127.0.0.1:\d+ dev:\S+\nOK\n", first.stdout), first
+    assert second.stdout == first.stdout, second
+    assert re.fullmatch(r"https://\S+ \nOK\n", user.run(*words, "--", "sh", "-c", script).stdout)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        taken = user.run(*words, "--etcd-plain-port", str(other.getsockname()[1]), "--", "true")
+    assert (taken.returncode != 0, "cannot listen" in taken.stderr) == (True, True)
