@@ -14,9 +14,11 @@ if TYPE_CHECKING:
     from tiercast.client import Changes, Client
     from tiercast.entries import Entry
     from tiercast.leases import Lease, Lock
+    from tiercast.live_settings import Settings
     from tiercast.local import Local
     from tiercast.outcome import Outcome
     from tiercast.registrations import Registration
+    from tiercast.settings_models import InvalidSettingsError
     from tiercast.shared import (
         ConflictError,
         Event,
@@ -44,13 +46,15 @@ __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
-    "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch", "HistoryEntry",
+    "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch", "HistoryEntry", "Settings",
+    "InvalidSettingsError",
 ]  # fmt: skip
 
 _MODULES = {
     "Changes": "client", "Client": "client", "Entry": "entries", "Lease": "leases", "Lock": "leases", "Local": "local",
     "Outcome": "outcome", "Registration": "registrations", "Compare": "transactions", "Delete": "transactions",
-    "Get": "transactions", "Put": "transactions", "InvalidDocumentError": "transport",
+    "Get": "transactions", "Put": "transactions", "InvalidDocumentError": "transport", "Settings": "live_settings",
+    "InvalidSettingsError": "settings_models",
 }  # fmt: skip
 """The module of each public name that is not in `shared`."""
 

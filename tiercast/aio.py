@@ -10,6 +10,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import logging
 import math
 import os
 import socket
@@ -24,10 +25,12 @@ from tiercast import (
     entries,
     items,
     leases,
+    live_settings,
     local,
     operations,
     outcome,
     registrations,
+    settings_models,
     transactions,
     transport,
     watches,
@@ -35,7 +38,7 @@ from tiercast import (
 from tiercast.api import base, kv, service_messages
 from tiercast.common import backoff
 from tiercast.connection import api_client, contexts, local_socket, taking
-from tiercast.connection.portable import agent, runtimes
+from tiercast.connection.portable import agent, ownership, runtimes
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -143,6 +146,29 @@ async def _await_future(future: concurrent.futures.Future[object]) -> object:
     finally:
         future.cancel()
     return entries.call_handler(future.result)
+
+
+def _in_running_loop(callback: Callable[[_T], object]) -> Callable[[_T], None]:
+    """Return a function through which any thread has this loop run `callback`, one call at a time. If the loop has been
+    closed or belongs to a parent process, the thread runs the callback in a loop of its own.
+    """
+    loop, owner, turn = asyncio.get_running_loop(), ownership.Owner(), asyncio.Lock()
+
+    async def call(value: _T, lock: asyncio.Lock) -> None:
+        try:
+            async with lock:
+                if inspect.isawaitable(result := callback(value)):
+                    await result
+        except Exception:
+            logging.getLogger("tiercast").exception("on_change has failed")
+
+    def submit(value: _T) -> None:
+        if owner.is_inherited or loop.is_closed():
+            asyncio.run(call(value, asyncio.Lock()))
+        else:
+            asyncio.run_coroutine_threadsafe(call(value, turn), loop)
+
+    return submit
 
 
 class _LoopClient:
@@ -270,6 +296,20 @@ class Client:
                     yield await watch.next(self._api)
 
         return aio_closable.Watch(self.blocking, follow())
+
+    async def settings(
+        self,
+        prefix: str,
+        model: type[_T],
+        *,
+        cache: str | os.PathLike[str] | None = None,
+        on_change: Callable[[_T], object] | None = None,
+    ) -> live_settings.Settings[_T]:
+        """The asyncio form of `tiercast.Client.settings`. `on_change` runs in the event loop, and may be `async`."""
+        owner = self.blocking
+        settings = live_settings.Settings(owner, lambda: owner._api, prefix, settings_models.Model(model), cache)
+        await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
+        return settings
 
     @contextlib.asynccontextmanager
     async def lease(self, ttl: float = 30.0) -> AsyncIterator[leases.Lease]:

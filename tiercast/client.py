@@ -4,13 +4,26 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Generator, Sequence
+from typing import TypeVar
 
-from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
+from tiercast import (
+    entries,
+    leases,
+    live_settings,
+    operations,
+    outcome,
+    registrations,
+    settings_models,
+    transactions,
+    transport,
+    watches,
+)
 from tiercast.api import base, kv, service_messages
 from tiercast.connection import known_addresses, selection
 from tiercast.connection.portable import closable, runtimes
 
 Changes = operations.Changes
+_M = TypeVar("_M")
 _LOG = logging.getLogger("tiercast")
 
 
@@ -117,6 +130,24 @@ class Client:
                     yield runtimes.run(watch.next(self._api.on(runtime)))
 
         return closable.Watch(self, follow)
+
+    def settings(
+        self,
+        prefix: str,
+        model: type[_M],
+        *,
+        cache: str | os.PathLike[str] | None = None,
+        on_change: Callable[[_M], object] | None = None,
+    ) -> live_settings.Settings[_M]:
+        """Read a folder of keys as a dataclass, a msgspec struct or a pydantic model, and keep the result's `current`
+        up to date. After an invalid change and during an outage, `current` keeps the last valid settings.
+
+        The file `cache` keeps those settings for the next start. Without a usable cache, the call raises the error of
+        the outage, or `InvalidSettingsError`. A background thread calls `on_change` with the settings after a change.
+        """
+        settings = live_settings.Settings(self, lambda: self._api, prefix, settings_models.Model(model), cache)
+        runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
+        return settings
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0, previous: bool = False) -> Changes | None:
         """Wait for one batch of changes with a single long poll.

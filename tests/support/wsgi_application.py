@@ -1,6 +1,7 @@
 """A web application that uses the clients both while it is loaded and in its workers."""
 
 import asyncio  # noqa: TID251 the system's Python has no anyio
+import dataclasses
 import json
 import logging.handlers
 import os
@@ -13,6 +14,7 @@ from tiercast import aio, leases
 TTL_S = 600
 leases.RENEWALS = 1200  # a renewal every half second, of a lease that no load can make expire
 PREFIX, LOADER = os.environ["PREFIX"], os.getpid()
+WRITER = f"{PREFIX}/settings/writer"
 LOG = logging.handlers.BufferingHandler(100)
 logging.getLogger("tiercast").addHandler(LOG)
 
@@ -20,6 +22,21 @@ client, local = tiercast.Client(retry=60), tiercast.Local()
 with client.lock(f"{PREFIX}/migration", ttl=TTL_S) as loader_lock:
     client.put(f"{PREFIX}/loaded", "yes")
     local.view()
+
+
+@dataclasses.dataclass
+class Shop:
+    writer: int = 0
+
+
+client.txn([tiercast.Compare(WRITER, "version", "=", 0)], [tiercast.Put(WRITER, "0")])
+settings = client.settings(f"{PREFIX}/settings/", Shop)
+
+
+def check_settings():
+    for writer in (os.getpid(), 1):
+        client.put(WRITER, str(writer))
+        conditions.until(lambda wanted=writer: settings.current.writer == wanted, "the settings change")
 
 
 def work():
@@ -37,6 +54,7 @@ def work():
             assert next(watch).events[-1].item.text == "busy"
     assert asyncio.run(aio.Client(client).get(claim)).text == "taken"
     assert local.view()
+    check_settings()
     return {"pid": os.getpid(), "was_forked": os.getpid() != LOADER, "has_won": has_won, "warnings": warnings}
 
 

@@ -15,6 +15,7 @@ UNUSED_CALLS = {
     **dict.fromkeys(("Lease.grant", "Lease.end", "Lock.enter", "Lock.leave"), _THROUGH_RUNTIME),
     **dict.fromkeys(("Registration.begin", "Registration.end"), _THROUGH_RUNTIME),
     **dict.fromkeys(("Watch.send", "Watch.throw", "aio.Watch.asend", "aio.Watch.athrow"), _GENERATOR),
+    **dict.fromkeys(("Client.settings", "aio.Client.settings"), "the worker of `settings_readers` calls it"),
     "Lease.guard": "every lock and registration calls it",
     "Lease.is_inherited": "it differs only in a forked child, and every release of a lease reads it",
 }
@@ -29,8 +30,8 @@ STORE_GROWTH_BYTES = 3 * limits.STORE_HISTORY_BYTES
 """A coordinator also fills the store's history and its log, and copies the store for a snapshot."""
 POOLED_CONNECTIONS = 3 * connections.IDLE_CONNECTIONS
 """A program's client also keeps idle connections to each of the three web roles."""
-LASTING_WATCHES = 3
-"""The watches of both programs and of `kv render`. The first count can miss them, for example at a standby."""
+LASTING_WATCHES = 6
+"""The watches of both programs, `kv render` and the readers of settings. The first count can miss them at a standby."""
 RECORDS_PER_FAULT = 60
 """A call that is repeated ends its session, whose record then stays for 15 minutes. This many calls can be in
 progress."""

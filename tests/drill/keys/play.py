@@ -11,7 +11,7 @@ import random
 import re
 import time
 
-from tests.drill.keys import balancers, checks, faults, schemas
+from tests.drill.keys import balancers, checks, faults, schemas, settings_readers
 from tests.drill.keys import system as systems
 from tests.support import conditions, outage_system
 from tiercast.api import kv
@@ -36,6 +36,7 @@ class Drill:
         self.system, self.python, self.seed = system, python, seed
         self.folder = system.world.root / "programs"
         self.balancers = [balancers.Balancer(system, machine) for machine in ("n1", outage_system.OPERATOR)]
+        self.readers = settings_readers.Readers(system, python, self.folder) if system.has_schemas else None
         self.programs, self.violations, self.counts = {}, [], collections.Counter()
         self.outages = []
         """The name and the start of each fault, and the time at which the system had recovered."""
@@ -63,6 +64,7 @@ class Drill:
             for balancer in self.balancers:
                 balancer.close()
         self._check_requests()
+        self.violations += self.readers.violations() if self.readers else []
         for file in self.folder.glob("*.status"):
             self.violations += json.loads(file.read_bytes())["violations"]
 
@@ -82,6 +84,8 @@ class Drill:
             self.programs[name] = world.helpers[-1]
         for balancer in self.balancers:
             balancer.start()
+        if self.readers:
+            self.readers.start()
         self._wait_for_recovery("start")
         for balancer in self.balancers:
             balancer.open()
@@ -101,6 +105,8 @@ class Drill:
         system.wait(system.is_whole, "all servers are ready")
         for balancer in self.balancers:
             system.wait(lambda one=balancer: one.serves(stamp), f"{balancer.name} has the new key and both shops")
+        if self.readers:
+            self.readers.follow(stamp)
 
         def stuck():
             return [workload for workload, count in self._rounds().items() if count <= before.get(workload, 0)]

@@ -42,6 +42,7 @@ _OTHER_COMMANDS = {
     "lock": f"{__package__}.kv_lock:lock",
     "render": f"{__package__}.kv_render:render",
     "apply": f"{__package__}.kv_apply:apply",
+    "exec": f"{__package__}.kv_exec:exec_",
     "export": f"{__package__}.kv_copy:export",
     "import": f"{__package__}.kv_copy:import_",
     "history": f"{__package__}.kv_history:history",

@@ -212,7 +212,9 @@ def spawn(
             preexec_fn=tie if is_tied else None,  # noqa: PLW1509 `tie` takes no lock
         )
     except (OSError, ValueError) as error:
-        raise errors.UsageError(
-            f"{words[0]} cannot be run: {redaction.reason(error)}",
-            hint="put an executable and its arguments after --",
-        ) from error
+        raise start_error(words, error) from error
+
+
+def start_error(words: Sequence[str], error: Exception) -> errors.UsageError:
+    hint = "put an executable and its arguments after --"
+    return errors.UsageError(f"{words[0]} cannot be run: {redaction.reason(error)}", hint=hint)

@@ -1,0 +1,188 @@
+"""Defines `tiercast kv exec`, which runs a program with a folder of keys as environment variables.
+
+Invariant: whoever writes the keys can neither replace an inherited variable nor set one of `_RUNS_CODE`.
+"""
+
+import contextlib
+import logging
+import math
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NoReturn
+
+import click
+
+from coordinator.cli import options, session
+from coordinator.cli.commands.keys import kv_programs, user_command
+from coordinator.cli.commands.keys.render import schedule
+from tiercast import errors, live_settings, transport
+from tiercast.common import key_names, key_tree, limits, wording
+from tiercast.connection.portable import runtimes
+
+VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
+TOTAL_BYTES = 1024 * 1024  # half of what Linux usually allows for the arguments and the environment
+SETTLE_S = 0.5  # so that the puts of one script cause one restart
+RETRY_S = 15.0  # as in the Python client
+_POLL_S = 0.1
+_NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+_RUNS_CODE = re.compile(
+    r"(LD|DYLD|GIT|NPM_CONFIG|LUA|CORECLR|DOTNET_STARTUP|BASH_FUNC)_\w*|PYTHON([A-Z]+)|PERL5?(OPT|LIB|DB)|RUBY(OPT|LIB)"
+    r"|PATH|HOME|SHELL|SHELLOPTS|PS4|IFS|BASH_ENV|ZDOTDIR|GCONV_PATH|GLIBC_TUNABLES|LOCPATH|CLASSPATH|GEM_(HOME|PATH)"
+    r"|NODE_(OPTIONS|PATH)|_JAVA_OPTIONS|JAVA_(HOME|OPTS|TOOL_OPTIONS)|JDK_JAVA_OPTIONS|PHPRC|PHP_INI_SCAN_DIR"
+    r"|OPENSSL_(CONF|ENGINES|MODULES)"
+)
+"""Well-known variables that make a loader or an interpreter run code. A folder such as `node/` can produce them."""
+
+
+class Variables:
+    """The `settings_models.Converter` from keys to environment variables."""
+
+    def __init__(self, name_prefix: str) -> None:
+        self._name_prefix = name_prefix
+
+    def uses(self, name: str) -> bool:  # noqa: ARG002 the protocol's parameter
+        return True
+
+    def convert(self, texts: Mapping[str, str]) -> dict[str, str]:
+        variables, keys = dict[str, str](), dict[str, str]()
+        for key, text in sorted(key_tree.drop_placeholders(texts).items()):
+            name = self._name_prefix + _to_name(key)
+            if name in keys:
+                raise errors.UsageError(f"the keys {keys[name]} and {key} would both set {name}", hint="rename one")
+            if not _NAME.fullmatch(name):
+                raise errors.UsageError(f"the key {key} has no valid name as a variable", hint="give an --env-prefix")
+            if _RUNS_CODE.fullmatch(name):
+                hint = "rename the key, or choose another --env-prefix"
+                raise errors.UsageError(f"the key {key} would set {name}, which can run other code", hint=hint)
+            if "\0" in text:
+                raise errors.UsageError(f"the value of {key} has a NUL byte, which a variable cannot hold")
+            if (size_bytes := len(f"{name}={text}".encode())) > VARIABLE_BYTES:
+                raise errors.UsageError(
+                    f"{key} is too large for a variable: {size_bytes} bytes (limit {VARIABLE_BYTES})"
+                )
+            variables[name], keys[name] = text, key
+        if (size_bytes := sum(len(f"{name}={text}".encode()) for name, text in variables.items())) > TOTAL_BYTES:
+            raise errors.UsageError(f"the variables are too large: {size_bytes} bytes (limit {TOTAL_BYTES})")
+        if not variables:
+            raise errors.UsageError("the folder has no keys", hint="check the prefix")
+        return variables
+
+
+def _to_name(key: str) -> str:
+    return re.sub(r"[^A-Za-z0-9]", "_", key).upper()
+
+
+@click.command(name="exec", cls=kv_programs.ProgramRequiredCommand)
+@click.argument("prefix")
+@click.option("--restart", is_flag=True, help="Restart COMMAND when a variable changes.")
+@click.option(
+    "--env-prefix", metavar="TEXT", help="Begin the names with this text, which may be empty, instead of PREFIX."
+)
+@click.option(
+    "--cache",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=pathlib.Path),
+    help="Save the keys in this file, and start from it during an outage.",
+)
+@options.system
+def exec_(prefix: str, env_prefix: str | None, cache: pathlib.Path | None, *, restart: bool) -> int:
+    """Run COMMAND on this machine, with the keys in a folder as environment variables.
+
+    The key shop/db/port becomes SHOP_DB_PORT. An inherited variable is never replaced. If the folder is empty or a key
+    cannot be a variable, the exit code is 3, and otherwise that of COMMAND. To run a command on servers, use
+    `tiercast exec`.
+    """
+    console, words = session.current(), kv_programs.program()
+    if env_prefix is None:
+        folder = _to_name(key_names.absolute(prefix).removeprefix(key_names.ROOT)).strip("_")
+        if not (env_prefix := f"{folder}_")[0].isalpha():
+            hint = "name a folder, such as shop/, or give an --env-prefix"
+            raise errors.UsageError(f"PREFIX cannot begin the name of a variable: {prefix!r}", hint=hint)
+    elif env_prefix and not _NAME.fullmatch(env_prefix):
+        raise errors.UsageError(f"--env-prefix cannot begin the name of a variable: {env_prefix!r}")
+    api = transport.create(console.system(), RETRY_S)
+    with (
+        _logging_to(console),
+        live_settings.Settings(api, lambda: api, prefix, Variables(env_prefix), cache) as settings,
+    ):
+        runtimes.run(settings.begin(runtimes.BLOCKING))
+        if not restart:
+            _replace_process(words, _environment(console, settings.current))
+        while (code := _run_until_change(console, words, settings)) is None:
+            pass
+        return code
+
+
+def _environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
+    inherited = console.environment
+    if ignored := [name for name, text in variables.items() if inherited.get(name, text) != text]:
+        console.message(f"warning: these inherited variables override their keys: {wording.listing(ignored)}")
+    return {**{name: os.fsdecode(text.encode()) for name, text in variables.items()}, **inherited}
+
+
+def _replace_process(words: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
+    """Become the program, so that it receives every signal itself."""
+    sys.stderr.flush()
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the program would inherit that
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvpe(words[0], list(words), environment)  # noqa: S606 the user's own command
+    except (OSError, ValueError) as error:
+        raise user_command.start_error(words, error) from error
+
+
+def _run_until_change(
+    console: session.Session, words: Sequence[str], settings: live_settings.Settings[dict[str, str]]
+) -> int | None:
+    """Run the program once. Return its exit code, or None if it was stopped for a restart."""
+    latest = settings.current
+    environment, timer = _environment(console, latest), schedule.Schedule(math.inf, settle_s=SETTLE_S)
+    with (
+        user_command.start(words, environment, is_tied=True) as command,
+        kv_programs.forward_signals(command, terminal=console.terminal) as received,
+    ):
+        while command.process.poll() is None:
+            time.sleep(_POLL_S)
+            command.reap()
+            if settings.current != latest:
+                latest = settings.current
+                timer.on_change(time.monotonic())
+            if timer.next_step(time.monotonic()) and set(received) <= {signal.SIGHUP}:
+                timer.on_rendered(time.monotonic(), schedule.Outcome.UNCHANGED)
+                wanted = _environment(console, latest)
+                if changed := sorted({name for name, _ in wanted.items() ^ environment.items()}):
+                    console.message(f"restarting {words[0]} for a change of {wording.listing(changed)}")
+                    code = _stop(command)
+                    return code if set(received) - {signal.SIGHUP} else None
+        return kv_programs.exit_code(command.wait())
+
+
+def _stop(command: user_command.UserCommand) -> int:
+    command.send_signal(signal.SIGTERM)
+    try:
+        command.wait(limits.STOP_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        command.kill_and_wait()
+    return kv_programs.exit_code(command.process.wait())
+
+
+@contextlib.contextmanager
+def _logging_to(console: session.Session) -> Iterator[None]:
+    """Print the warnings of the Python client as the command's own."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            console.message(f"warning: {record.getMessage()}")
+
+    logger, handler = logging.getLogger("tiercast"), Handler(logging.WARNING)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
