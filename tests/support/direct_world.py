@@ -73,7 +73,7 @@ class System:
         listener = socket.create_server((HOST, 0))
         listener.settimeout(0)
         self.listener = serve.Server(listener, None, None, limits.LINKS, self)
-        context = types.SimpleNamespace(address=HOST, server=mic_world.C1, clock=self.world.clock)
+        context = types.SimpleNamespace(address=HOST, dns_name="", server=mic_world.C1, clock=self.world.clock)
         self.direct: direct_server.Server = direct_listener.create(self.mic, context, self.listener.port)
 
     async def attend(self, connected: socket.socket, until: float) -> None:
