@@ -107,6 +107,13 @@ class History:
         while len(self._blocks) > 1 and self._is_over_limit(now):
             self._size_bytes -= self._blocks.pop(0).size_bytes
 
+    def prepend(self, earlier: "History") -> None:
+        """Take over the changes of an earlier history, if that history ends exactly where this one begins."""
+        revision, blocks = earlier._revision, earlier._blocks  # noqa: SLF001 the same class
+        if revision == self._blocks[0].revision:
+            self._blocks[:0] = blocks
+            self._size_bytes += sum(block.size_bytes for block in blocks)
+
     def keys_at(self, revision: int) -> tree.Tree[port.KeyValue] | None:
         """Return the keys as of `revision`, or None if that revision is compacted or in the future."""
         if not self.oldest_readable <= revision <= self._revision:

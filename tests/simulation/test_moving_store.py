@@ -7,7 +7,7 @@ The production core, journal, snapshots and copies run; only time, network and d
 import msgspec
 import pytest
 
-from coordinator.store import commands, image, mvcc
+from coordinator.store import commands, history, image, mvcc
 from coordinator.store.backends.raft import copying, log, messages
 from coordinator.store.backends.raft.disk import journal, recovery
 from tests.support import raft_world, store_disk, world_seeds
@@ -102,11 +102,13 @@ class Old(raft_world.World):
             super().acknowledged(data)
 
 
-def begun(seed: int, ended: list[mvcc.State], late: int) -> raft_world.World:
-    """The next group; its last `late` members begin a while after the others."""
+def begun(seed: int, ended: list[mvcc.State], late: int, *, early: bool = False) -> raft_world.World:
+    """The next group; its last `late` members begin a while after the others. With `early`, all members but the
+    first run in the processes that have copied the store.
+    """
     world = raft_world.World(seed, len(ended))
     for number, (node, state) in enumerate(zip(world.nodes.values(), ended, strict=True)):
-        node.up = False
+        node.up, node.defers_elections = False, early and number > 0
         node.disk = store_disk.FakeFiles()
         identity = journal.Identity(raft_world.CLUSTER, node.name, world.names)
         random = store_disk.SeededRandom(seed + number)
@@ -151,3 +153,47 @@ def test_a_move_loses_nothing_and_its_members_begin_alike(number: int, seed: int
     assert following.done, "the next group takes writes"
     for node in following.nodes.values():
         assert kept <= {key for key, _item in node.state.keys.pairs()}, "something acknowledged is gone"
+
+
+def _put(state: mvcc.State, past: history.History, key: bytes) -> mvcc.State:
+    state, result = mvcc.apply(state, commands.Txn(success=(commands.put(key, b""),)))
+    past.add(state, result.events, 0.0)
+    return state
+
+
+@pytest.mark.parametrize("number", world_seeds.sweep(range(12), 4))
+def test_members_that_start_early_leave_the_lead_to_the_continuing_one(number: int, seed: int) -> None:
+    """The early members then restart one at a time, as they pass to their coordinators."""
+    state, _result = mvcc.apply(mvcc.State(), commands.Seal(("m0", "m1", "m2")))
+    world = begun(world_seeds.world(seed, number), [state] * 3, late=0, early=True)
+    world.clients(2 * LIVES_S)
+    world.run(LIVES_S / 2)
+    assert world.nodes["m0"].core.leader_state is not None
+    for turn, node in enumerate(list(world.nodes.values())[1:], 2):
+        node.crash()
+        node.defers_elections = False
+        world.after(0.2, node.start)
+        world.run(turn * LIVES_S / 2)
+    world.run(2 * LIVES_S + 3.0)
+    assert {name for name, *_ in world.leaders.values()} == {"m0"}
+    kept = {raft_world.key_of(data) for data in world.done}
+    assert kept
+    assert all(kept <= {key for key, _item in node.state.keys.pairs()} for node in world.nodes.values())
+
+
+@pytest.mark.parametrize("before", [0, 1, history.BLOCK, history.BLOCK + 1])
+@pytest.mark.parametrize("after", [0, 2])
+def test_the_history_continues_across_a_move(before: int, after: int) -> None:
+    state, old = mvcc.State(), history.History(mvcc.State())
+    for number in range(before):
+        state = _put(state, old, b"/old%d" % number)
+    new = history.History(state)
+    for number in range(after):
+        state = _put(state, new, b"/new%d" % number)
+    new.prepend(old)
+    state = _put(state, new, b"/last")
+    new.prepend(history.History(state))  # it does not end where this one begins
+    for revision in range(1, state.revision + 1):
+        assert len(new.keys_at(revision)) == revision
+        changed_at = [events[0].item.mod_revision for events in new.changes_since(revision, b"/")]
+        assert changed_at == [*range(revision, state.revision + 1)]

@@ -45,6 +45,8 @@ Batch = tuple[list[messages.Output], list[messages.Persist]]
 class Node:
     """One simulated member: the equivalent of `member.Member`, without the event loop."""
 
+    defers_elections = False
+
     def __init__(self, world: "World", name: str) -> None:
         self.world = world
         self.name = name
@@ -75,6 +77,7 @@ class Node:
             not catching_up.is_marked(self.disk),
         )
         self.core.lost_position = catching_up.lost_log_end(self.disk)
+        self.core.defers_elections = self.defers_elections
         self.notes = commit_notes.CommitIndexSchedule(opened.committed, alone=False)
         self.incoming = transfer.SnapshotReceiver(self.disk)
         self.outgoing = transfer.SnapshotSender(self.disk, CHUNK_BYTES)

@@ -288,7 +288,9 @@ async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *,
     for store_member in move.new_members:
         if store_member.server != ctx.deps.server_id and not replacement.runs_mic(ctx, store_member.server):
             name = known[store_member.server].content.name if store_member.server in known else store_member.server
-            problem = await send_copy_order(ctx, store_member.server, store_member.address) if late else ""
+            progress = None if ctx.deps.copies is None else ctx.deps.copies.progress_of(store_member.server)
+            needs_order = late and not (progress and progress.whole)  # an order would restart a running member
+            problem = await send_copy_order(ctx, store_member.server, store_member.address) if needs_order else ""
             result.append(f"{name} does not run its store member yet" + (f": it {problem}" if problem else ""))
     return tuple(result)
 

@@ -43,7 +43,7 @@ async def evict_failed_leader(store: port.Store) -> names.ServerId | None:
     if lease is None or server is None:
         return None
     store.restart_lease_timers()
-    with contextlib.suppress(errors.NotFoundError, errors.RefusedError):  # expired, or the store has moved
+    with contextlib.suppress(errors.NotFoundError):  # the lease has expired
         await store.revoke(lease.lease)
         return server
     return None

@@ -52,7 +52,7 @@ from coordinator.runtime.roles import (
     mic_addresses,
     store_move,
 )
-from coordinator.runtime.store import control_socket, engine, member_details, shared_level, snapshots
+from coordinator.runtime.store import control_socket, early_member, engine, member_details, shared_level, snapshots
 from coordinator.store import port
 from coordinator.support import connection_errors
 from coordinator.trust import authority
@@ -209,9 +209,10 @@ class MicRole:
         """Open the local store. Raises the same errors as `engine.open_store`."""
         context = self._context
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        self._store = await engine.open_store(
-            layout, self._local_state, context.clock, context.random, lambda: self._mics.hosts
-        )
+        with early_member.claim(layout.root):
+            self._store = await engine.open_store(
+                layout, self._local_state, context.clock, context.random, lambda: self._mics.hosts
+            )
         await anyio.to_thread.run_sync(self._move.register_store, self._store)
 
     async def _run_store_tasks(self) -> None:
@@ -371,7 +372,9 @@ class MicRole:
             await self._store.close()
             self._move.copies.stop_probe_listener()
             await anyio.to_thread.run_sync(self._move.adopt_late_member if late else self._move.install_member)
+        previous = self._store
         await self._open_when_released()
+        self._move.continue_history(previous)
         self._met = False
         self._reopened.set()
         self._reopened = anyio.Event()

@@ -135,6 +135,12 @@ class StoreMove:
         if self._ended is None and self._store is not None:
             self._ended = next_group.load_previous_group(self._layout, self._local_state.identity.cluster, store.member)
 
+    def continue_history(self, previous: engine.MicStore) -> None:
+        """Pass the recent changes of the closed store `previous` on to the open one, if that is its successor."""
+        store = self._store
+        if store is not None and isinstance(previous, raft.RaftStore) and previous.next_members == store.member_ids:
+            store.inherit_history(previous)
+
     async def remove_old_group(self) -> None:
         """Wait until the store move is complete, and then remove the files of the previous Raft group."""
         store = self._store
@@ -160,7 +166,7 @@ class StoreMove:
                 return False
             try:
                 await store.seal(move.members)
-            except errors.RefusedError:
+            except errors.NoQuorumError:
                 await store.get(keys.MOVE)  # what another member has ended is known here after that
                 if not store.next_members:
                     raise

@@ -28,7 +28,7 @@ from tiercast import errors
 from tiercast.common import limits
 
 WAIT_S = 15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
-POLL_INTERVAL_S = 0.25
+POLL_INTERVAL_S = 0.05
 
 
 async def open_store(
@@ -37,6 +37,8 @@ async def open_store(
     clock: effects.Clock,
     random: effects.Random,
     current_hosts: Callable[[], Iterable[str]] = tuple,
+    *,
+    defers_elections: bool = False,
 ) -> raft.RaftStore:
     """Open this server's store member. `current_hosts` returns the coordinators' addresses in the document.
 
@@ -58,7 +60,7 @@ async def open_store(
             "FILE` on this server",
         )
     group = None if identity is None or len(identity.members) == 1 else group_settings(identity, local_state, clock)
-    group = group and msgspec.structs.replace(group, current_hosts=current_hosts)
+    group = group and msgspec.structs.replace(group, current_hosts=current_hosts, defers_elections=defers_elections)
     return await raft.open_store(
         directory, cluster=local_state.identity.cluster, clock=clock, random=random, create=first, group=group
     )

@@ -3,8 +3,8 @@ the copy.
 
 When the server agent receives a signed instruction from the coordinator, it runs this module as a separate process:
 `python -m coordinator.runtime.store.receive DIR`. The process replicates from the active coordinator until the old
-group is sealed (permanently closed), and then writes the copy to disk. The process keeps reporting that the copy is
-complete until a revision assigns the `mic` role to this server.
+group is sealed (permanently closed), and then writes the copy to disk. It may then run the new member (see
+`early_member`), and keeps reporting that the copy is complete until the `mic` role starts on this server.
 
 Invariants:
 
@@ -25,7 +25,7 @@ from coordinator.hop import probe, streams
 from coordinator.host import event_loop, logs, machine_addresses
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
-from coordinator.runtime.store import artifact_copy, copies, engine, handover, next_group
+from coordinator.runtime.store import artifact_copy, copies, early_member, engine, handover, next_group
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal
@@ -72,6 +72,7 @@ class StoreReceiver:
         self._whole = False
         self._taken_all = anyio.Event()
         """Set when the copy is complete."""
+        self._runs_member = False
         self._problem = ""
         self._reported_problem = ""
         self._looked = False
@@ -83,10 +84,13 @@ class StoreReceiver:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.watch, self._here, self._layout)
-            tasks.start_soon(self._monitor_space_and_connectivity)
             tasks.start_soon(self._artifacts.run)
             tasks.start_soon(self._copy_loop)
-            while not (self._whole and next_group.has_mic_role(self._layout)):  # noqa: ASYNC110 another process writes the ledger
+            await self._monitor_space_and_connectivity()
+            if self._runs_member:
+                await early_member.run(self._layout, self._here)
+                self._runs_member = False
+            while not next_group.has_mic_role(self._layout):  # noqa: ASYNC110 another process writes the ledger
                 await anyio.sleep(SOON_S)
             tasks.cancel_scope.cancel()
 
@@ -124,6 +128,8 @@ class StoreReceiver:
                 self._artifacts.set_expected(stored)
             case copies.EtcdStoreNotice():
                 await anyio.to_thread.run_sync(self._save_etcd_access, frame)
+            case copies.LateJoin() if self._runs_member:
+                pass
             case copies.LateJoin():
                 await anyio.to_thread.run_sync(self._stage_late_joining_member, frame)
             case _:
@@ -171,7 +177,9 @@ class StoreReceiver:
     # --- the machine ----------------------------------------------------------------------------------------------
 
     async def _monitor_space_and_connectivity(self) -> None:
-        """Keep checking that this server has enough disk space and can reach the other new members."""
+        """Keep checking that this server has enough disk space and can reach the other new members, until the copy
+        is complete.
+        """
         listening: probe.Listener | None = None
         while not self._whole:
             state = self._taker.state
@@ -228,6 +236,8 @@ class StoreReceiver:
             next_group.create_and_install_member(
                 self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom()
             )
+            old_members = self._taker.position.members
+            self._runs_member = early_member.has_continuing_coordinator(old_members, state, identity.server_id)
         except errors.InUseError as problem:
             _LOG.info("the coordinator on this server will switch to the new store itself", reason=problem.message)
         except (OSError, errors.TiercastError) as problem:

@@ -21,7 +21,7 @@ _REFUSALS: Final[Mapping[str, type[errors.TiercastError]]] = {
     "malformed": errors.UsageError,
     "compacted": errors.ConflictError,
     "level": errors.ConflictError,
-    "sealed": errors.RefusedError,
+    "sealed": errors.NoQuorumError,
     "overruled": errors.ConflictError,
     "session_unknown": errors.UnknownOutcomeError,
     "request_forgotten": errors.UnknownOutcomeError,

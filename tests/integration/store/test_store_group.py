@@ -251,7 +251,7 @@ async def test_a_sealed_group_transfers_its_data_to_a_new_group_of_one_member(
     assert group.stores[leader].next_members == ()
     await group.stores[leader].seal(("single",))
     assert group.stores[leader].next_members == ("single",)
-    with pytest.raises(errors.RefusedError):
+    with pytest.raises(errors.NoQuorumError):
         await group.put(leader, "/more")
     await group.stores[leader].snapshot(tmp_path / "handed-over")
     successor = store_group.Group(tmp_path / "next", ("n1", "n2", "n3"))

@@ -110,11 +110,12 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
         held.close()
     await group.open(name)
 
-    async def has_alarm() -> bool:
-        status = await group.stores[await group.leader()].status()
-        return [one.note for one in status.members if one.member == name] == ["reconnected with an outdated disk"]
+    async def is_noticed_and_repaired() -> bool:
+        leader = group.stores[await group.leader()]
+        is_noticed = bool(leader._member.core.leader_state.others[name].lost_index)
+        return is_noticed and not any(one.note for one in await leader.members())
 
-    await conditions.eventually(has_alarm)
+    await conditions.eventually(is_noticed_and_repaired)
 
     async def whole() -> bool:
         votes = not (await group.stores[name].status()).alarms

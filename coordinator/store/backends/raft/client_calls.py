@@ -15,6 +15,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.store import commands, mvcc
+from coordinator.store.backends import replica
 from coordinator.store.backends.raft import forwarding, member, pending
 from tiercast import errors
 from tiercast.common import limits
@@ -119,7 +120,7 @@ class GroupCalls:
         while self._session is None:
             result, _maybe_applied = await self._retry(commands.SessionOpen())
             if isinstance(result, mvcc.Rejected):
-                raise errors.RefusedError(result.detail)
+                raise replica.rejection_error(result)
             assert isinstance(result.answer, int)
             if self._session is None:
                 self._session = _Session(result.answer)
@@ -134,11 +135,16 @@ class GroupCalls:
         maybe_applied = False
         while True:
             try:
-                return await self._forwarder.execute(data), maybe_applied
+                result = await self._forwarder.execute(data)
             except (errors.NoQuorumError, pending.OverwrittenError):
                 pass
             except pending.OutcomeUnknownError:
                 maybe_applied = True
+            else:
+                is_sealed = isinstance(result, mvcc.Rejected) and result.code == "sealed"
+                if is_sealed and maybe_applied and not isinstance(command, commands.Seal):
+                    raise errors.UnknownOutcomeError("the store moved to other members before the change was confirmed")
+                return result, maybe_applied
             if self._clock.monotonic() - started > (UNKNOWN_OUTCOME_S if maybe_applied else QUORUM_S):
                 if maybe_applied:
                     raise errors.UnknownOutcomeError(

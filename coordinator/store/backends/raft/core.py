@@ -32,7 +32,7 @@ HEARTBEAT_S: Final = 0.15
 ELECTION_S: Final = 0.75
 QUORUM_S: Final = 1.5  # a leader steps down if no majority has responded for this long
 MAX_TERM_STEP: Final = 1000
-# Extra election timeouts that a member with a full disk waits, so that others campaign first.
+# Extra election timeouts that a member waits if it has a full disk or defers elections, so that others campaign first.
 FULL_DISK_TIMEOUTS: Final = 2.0
 _POSITION: Final = operator.attrgetter("position")
 
@@ -82,6 +82,10 @@ class Core:
         """Whether this member's disk is full. A member with a full disk is the leader only if no other member can
         lead.
         """
+        self.defers_elections = False
+        """Whether the others should campaign first, because this member will restart. The caller sets it before
+        `start`.
+        """
         self.members_with_summary: set[str] = set()
         """The members that sent a summary of their log (`LogSummary`) when they connected."""
         self.conflicting_members: dict[str, log.Position] = {}
@@ -97,7 +101,9 @@ class Core:
 
     def start(self, now: float) -> None:
         """Start the election timer."""
-        if self._others:
+        if self.defers_elections:
+            self._reset_election_timer(now)
+        elif self._others:
             # The first election timeout is shorter than later ones. If there is a leader, its followers reject the
             # pre-vote. Otherwise, the group elects a leader without delay.
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
@@ -126,7 +132,8 @@ class Core:
         return [*self.leader_state.heartbeat(self.commit), *self._transfer_leadership_if_disk_full(now)]
 
     def _reset_election_timer(self, now: float) -> None:
-        self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_DISK_TIMEOUTS * self.full)
+        extra_timeouts = FULL_DISK_TIMEOUTS if self.full or self.defers_elections else 0.0
+        self.deadline = now + ELECTION_S * (1 + self._jitter() + extra_timeouts)
 
     # Full disks.
 
@@ -505,6 +512,8 @@ class Core:
         return [*outputs, *leader_state.complete_read_barriers(self.commit)]
 
     def _on_reconnected(self, event: messages.Reconnected, _now: float) -> list[messages.Output]:
+        if self.raft_state is RaftState.PRE_CANDIDATE:  # the member may complete a majority
+            return [messages.Send(event.member, messages.VoteRequest(self.term + 1, self.log.last, pre=True))]
         if self.leader_state is None or event.member not in self.leader_state.others:
             return []
         return self.leader_state.restart_replication(event.member, self.commit)

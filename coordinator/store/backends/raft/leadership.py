@@ -76,10 +76,8 @@ class Progress(msgspec.Struct, metaclass=renamed_fields.RenamedFields):
         there are none.
         """
         notes = [FULL] if self.full else []
-        if self.lost_index:
-            notes.append("reconnected with an outdated disk")
         if self.match < self.lost_index:
-            notes.append("has no vote until it has caught up")
+            notes.append("reconnected with an outdated disk, has no vote until it has caught up")
         return ", ".join(notes)
 
 

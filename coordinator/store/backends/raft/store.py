@@ -88,6 +88,17 @@ class RaftStore:
         members = [parsed.member for parsed in parsed_ids if parsed is not None and parsed.server == server]
         return any(self._member.has_failed(name) for name in members)
 
+    @property
+    def reaches_all_members(self) -> bool:
+        """Return whether this member has an open connection to every other member."""
+        return self._links is None or self._links[0].reaches_all_members
+
+    def inherit_history(self, sealed: "RaftStore") -> None:
+        """Take over the recent changes of the sealed group from whose final state this group has started, so that
+        watches continue without a reset.
+        """
+        self._replica.hub.history.prepend(sealed._replica.hub.history)  # noqa: SLF001 the same class
+
     def restart_lease_timers(self) -> None:
         self._member.machine.restart_lease_timers()
 
@@ -333,6 +344,7 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
         store = RaftStore(raft_member, store_files, clock, client_calls.SingleMemberCalls(raft_member))
         await _or_close(store, raft_member.barrier_with_leader())
         return store
+    raft_member.core.defers_elections = group.defers_elections
     forwarder = forwarding.Forwarder(raft_member, random)
     links = transport.Transport(opened.identity.member, cluster, group, forwarder, random)
     forwarder.attach(links)

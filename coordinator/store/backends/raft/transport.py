@@ -88,6 +88,7 @@ class GroupSettings(msgspec.Struct, frozen=True):
     """Connects to a member whose address is a DNS name."""
     track_handshake: Callable[[socket.socket], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
     """Encloses the verification of the member on a socket from `connect`, to learn whether the name led to it."""
+    defers_elections: bool = False
 
 
 class Events(Protocol):
@@ -198,6 +199,10 @@ class Transport:
         """Return whether there is an open connection to the member."""
         outgoing = self._outgoing.get(other)
         return outgoing is not None and outgoing.is_connected
+
+    @property
+    def reaches_all_members(self) -> bool:
+        return all(map(self.is_connected, self._outgoing))
 
     async def close(self) -> None:
         if self._accepting is not None:

@@ -11,10 +11,11 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.mic.state import keys, moves
+from coordinator.mic.state import keys, moves, records
 from coordinator.runtime.roles import mic, store_move
-from coordinator.runtime.store import next_group
-from coordinator.store import membership, port
+from coordinator.runtime.store import early_member, next_group
+from coordinator.store import commands, membership, mvcc, port
+from nodeagent.servershell.requests import store_orders
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import settings
@@ -41,7 +42,7 @@ class EndedElsewhere:
 
     async def seal(self, _members: tuple[str, ...]) -> int:
         self.refused = True
-        raise errors.RefusedError("this group has ended")
+        raise errors.NoQuorumError("this group has ended")
 
     def source(self) -> Any:
         return types.SimpleNamespace(state=types.SimpleNamespace(keys={keys.MOVE: DECIDED}, sealed=NEXT))
@@ -121,3 +122,25 @@ def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathli
         next_group.create_and_install_member(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
     with next_group.lock_directory(layout, wait=False):
         pass
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [("1", "123", True), ("1", "2", False), ("1", "234", False), ("135", "235", True), ("235", "2", False)],
+)
+def test_a_copy_runs_its_member_only_for_a_coordinator_that_continues(old, new, expected):
+    def members(numbers):
+        return tuple(membership.MemberId("t", f"s{number}", f"10.1.0.{number}").member for number in numbers)
+
+    term = commands.put(keys.TERM, records.encode(records.Term(1, f"s{old[0]}", "")))
+    state, _result = mvcc.apply(mvcc.State(), commands.Txn(success=(term,)))
+    sealed = msgspec.structs.replace(state, sealed=members(new))
+    assert early_member.has_continuing_coordinator(members(old) if old[1:] else ("token",), sealed, "s2") is expected
+
+
+def test_the_copy_sees_the_claim_of_the_coordinator(tmp_path):
+    with early_member.claim(tmp_path):  # there is no copy
+        (tmp_path / store_orders.PROCESS).touch()
+    assert not early_member._is_claimed(tmp_path)
+    with early_member.claim(tmp_path):
+        assert early_member._is_claimed(tmp_path)

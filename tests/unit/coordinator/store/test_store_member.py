@@ -244,7 +244,7 @@ async def test_a_sealed_store_refuses_everything_but_reading(tmp_path: pathlib.P
     async with await open_store(tmp_path / "s", create=True) as store:
         await store.commit(commands.Txn(success=(commands.put(b"/k", b""),)))
         assert await store.seal(("a", "b", "c")) == 1
-        with pytest.raises(errors.RefusedError):
+        with pytest.raises(errors.NoQuorumError):  # so that the caller turns to the new group
             await store.commit(commands.Txn(success=(commands.put(b"/k", b""),)))
         assert await store.get(b"/k") is not None
         assert (await store.status()).sealed
