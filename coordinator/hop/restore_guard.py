@@ -1,7 +1,8 @@
 """Keeps a restored or recovered server away from a system that still has a working coordinator.
 
 The servers would accept the restored server's higher generation, and the working coordinator would then reject all
-requests. The check runs before a recovery changes anything, and again before the server's first start.
+requests. The check runs before a recovery changes anything, and again before the server's first start. A server
+that is meant to supersede the system reports its generation to the working coordinators instead, so that they stop.
 
 Invariant: a server that was denied its first start is denied every later start, so that it cannot take over during an
 outage of the system. Only another recovery ends that state.
@@ -33,6 +34,8 @@ class FirstStart(msgspec.Struct, frozen=True):
     roots: tuple[bytes, ...]
     """The certificates of the trusted CAs."""
     denied_by: events.Parent | None = None
+    superseding: tuple[bytes, ...] = ()
+    """If the server supersedes the system, the signed objects that prove its higher generation."""
 
 
 def check_recovery(
@@ -53,10 +56,12 @@ def check_recovery(
     return tuple(probe.places)
 
 
-def schedule_check(root: effects.Disk, places: Sequence[events.Parent], roots: tuple[bytes, ...]) -> None:
+def schedule_check(
+    root: effects.Disk, places: Sequence[events.Parent], roots: tuple[bytes, ...], superseding: tuple[bytes, ...] = ()
+) -> None:
     """Make the server's next start probe these coordinators. Without any, the server starts unchecked."""
     if places:
-        root.write(FILE, msgspec.json.encode(FirstStart(tuple(places), roots)))
+        root.write(FILE, msgspec.json.encode(FirstStart(tuple(places), roots, superseding=superseding)))
     else:
         root.remove(FILE)
 
@@ -72,10 +77,15 @@ def check_first_start(root: effects.Disk, clock: effects.Clock) -> None:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(f"{FILE} cannot be read", hint=_REPEAT) from error
     own = credentials.Credentials(authority.Identity.load(root), clock, owed.roots)
-    witness = owed.denied_by or anyio.run(_Probe(own, clock, owed.coordinators).find_witness)
+    witness = owed.denied_by or anyio.run(_Probe(own, clock, owed.coordinators, owed.superseding).find_witness)
     if witness is None:
         root.remove(FILE)
         return
+    if owed.superseding:
+        raise errors.RefusedError(
+            f"this restored server does not start, because it could not stop the old system: {_describe(witness)}",
+            hint="switch off the old coordinators, and start this server again",
+        )
     if owed.denied_by is None:
         root.write(FILE, msgspec.json.encode(msgspec.structs.replace(owed, denied_by=witness)))
     raise errors.RefusedError(
@@ -93,8 +103,14 @@ def _describe(witness: events.Parent) -> str:
 class _Probe:
     """Probes the coordinators in rounds, and follows the referrals of standbys."""
 
-    def __init__(self, own: credentials.Credentials, clock: effects.Clock, places: Sequence[events.Parent]) -> None:
-        self._own, self._clock = own, clock
+    def __init__(
+        self,
+        own: credentials.Credentials,
+        clock: effects.Clock,
+        places: Sequence[events.Parent],
+        superseding: tuple[bytes, ...] = (),
+    ) -> None:
+        self._own, self._clock, self._superseding = own, clock, superseding
         self.places = dict.fromkeys(places)
 
     async def find_witness(self) -> events.Parent | None:
@@ -110,28 +126,39 @@ class _Probe:
             await anyio.sleep(PAUSE_S)
 
     async def _ask(self, place: events.Parent, states: dict[events.Parent, coordinator_probe.State]) -> None:
-        exchange = _Exchange(self._own.identity.cluster)
+        state = await self._exchange(place)
+        if self._superseding and state is coordinator_probe.State.ACTIVE:
+            await self._exchange(place, self._superseding)
+            state = await self._exchange(place)
+        if state is not None:
+            states[place] = state
+
+    async def _exchange(self, place: events.Parent, offered: tuple[bytes, ...] = ()) -> coordinator_probe.State | None:
+        exchange = _Exchange(self._own.identity.cluster, offered)
         with contextlib.suppress(errors.UnreachableError, errors.IdentityError):
             try:
                 connection = await dial.dial(place.address, place.port, self._own, exchange)
             except dial.BusyError:  # it runs, and may be active
-                states[place] = coordinator_probe.State.FOLLOWING
-                return
+                return coordinator_probe.State.FOLLOWING
             with anyio.move_on_after(limits.HELLO_S):
                 await exchange.ended.wait()
             connection.drop("the probe has ended")
-        if exchange.bye is not None:
-            states[place] = coordinator_probe.State(exchange.bye.reason)
-            referrals = exchange.bye.referrals[: limits.REFERRALS]
-            self.places |= dict.fromkeys(events.Parent(one.server, one.address, one.port) for one in referrals)
+        if exchange.bye is None:
+            return None
+        referrals = exchange.bye.referrals[: limits.REFERRALS]
+        self.places |= dict.fromkeys(events.Parent(one.server, one.address, one.port) for one in referrals)
+        return coordinator_probe.State(exchange.bye.reason)
 
 
 class _Exchange:
-    """Sends the hello of a probe on a connection, and keeps the denial."""
+    """Sends the hello of a probe on a connection, and keeps the denial. With `offered` objects, it connects as the
+    server's agent instead, and offers them as an agent does to a parent that is behind.
+    """
 
-    def __init__(self, cluster: names.ClusterId) -> None:
+    def __init__(self, cluster: names.ClusterId, offered: tuple[bytes, ...] = ()) -> None:
+        self._offered, kind = offered, messages.ChildKind.SHELL if offered else coordinator_probe.KIND
         self._hello = messages.Hello(
-            messages.GREETING, cluster, coordinator_probe.KIND, "", 0, objects.SerialNumbers(), "", b"", None,
+            messages.GREETING, cluster, kind, "", 0, objects.SerialNumbers(), "", b"", None,
             messages.PROTOCOL,
         )  # fmt: skip
         self.bye: messages.Bye | None = None
@@ -140,8 +167,11 @@ class _Exchange:
     def opened(self, connection: link.Link, /) -> None:
         connection.send(self._hello)
 
-    def received(self, _connection: link.Link, frame: messages.AnyFrame, /) -> None:
-        if isinstance(frame, messages.Bye):
+    def received(self, connection: link.Link, frame: messages.AnyFrame, /) -> None:
+        if isinstance(frame, messages.Welcome):
+            connection.send(messages.Offer(self._offered, None))
+            connection.send(messages.Bye("a restored server supersedes this system", 0.0))
+        elif isinstance(frame, messages.Bye):
             self.bye = frame
             self.ended.set()
 

@@ -83,7 +83,7 @@ def _move(layout: settings.ServerDirectoryLayout, ports: document.Ports) -> None
         )
     moved = model.canonical(document.with_ports(model.decode(found.body), ports))
     earlier_copies = set(layout.root.glob(adoption.OLD_STORE + "*"))
-    adoption.adopt(env, msgspec.structs.replace(found, replacement=moved))
+    adoption.adopt(env, msgspec.structs.replace(found, replacement=moved, coordinators=()))
     for copy in set(layout.root.glob(adoption.OLD_STORE + "*")) - earlier_copies:
         shutil.rmtree(copy)
 

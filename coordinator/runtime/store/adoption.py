@@ -46,7 +46,13 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
     with lock.DirectoryLock(ground.layout.root):
         local_state = server_state.load(ground.layout, ground.clock)
         puts = _initial_puts(ground, local_state, result)
-        restore_guard.schedule_check(local_state.root, result.coordinators, result.trust.content.roots)
+        values = {put.key: put.value for put in puts}
+        proof = tuple(
+            values[key] for key in (keys.TRUST, keys.revision_record_key(result.version.revision), keys.TARGET)
+        )
+        restore_guard.schedule_check(
+            local_state.root, result.coordinators, result.trust.content.roots, proof if result.supersedes else ()
+        )
         if (
             renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
         ) is not local_state:
@@ -58,7 +64,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             text = etcd.replace_store(into, local_state.identity.cluster, state)
             text += _move_raft_files_aside(ground)
         engine.save_etcd_settings(local_state.root, into)
-        _write_local_cache(ground, local_state, result, {put.key: put.value for put in puts})
+        _write_local_cache(ground, local_state, result, values)
         return text
 
 

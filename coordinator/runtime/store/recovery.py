@@ -104,7 +104,8 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     message: str = ""
     """The message of the adopted revision, if it is not that of a recovery."""
     coordinators: tuple[events.Parent, ...] = ()
-    """The coordinators to probe again at the first start. There are none if the recovery supersedes them."""
+    """The coordinators to probe again at the first start."""
+    supersedes: bool = False
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
@@ -273,7 +274,8 @@ def search(
         address=address,
         running=progress.running,
         refusals=tuple(progress.refusals),
-        coordinators=() if supersede else tuple(dict.fromkeys((*probed, *progress.coordinators))),
+        coordinators=tuple(dict.fromkeys((*probed, *progress.coordinators))),
+        supersedes=supersede,
     )
 
 

@@ -36,8 +36,8 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     if result.refusals:
         yield f"denied    {wording.listing(result.refusals, separator='; ')}"
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
-    if not result.coordinators:
-        yield "supersede switch off any other working coordinator before you start this server; its newer keys are lost"
+    if result.supersedes:
+        yield "supersede this server will stop any working coordinator that it reaches, whose newer keys are lost"
     if result.has_new_address:
         yield f"address   {result.server} moves to {result.address}; change the address in your document too"
         if sites := networks.sites_with_address_overlap(expanded.document, result.server):

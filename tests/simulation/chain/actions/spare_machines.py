@@ -2,7 +2,7 @@
 
 Invariants:
 
-- Only `--supersede` lets a restored server start beside a working coordinator.
+- Only `--supersede` lets a restored server start beside a working coordinator, which then rejects writes.
 - An isolated copy sends nothing to any machine but the operator's, and starts no program.
 """
 
@@ -67,6 +67,27 @@ def restore_on_a_spare_machine(world, network):
         NETWORK.faults.append(cable)  # as in an outage of the system
         _run_until_refused(spare)
         NETWORK.repair(cable)
+    spare.scrap()
+
+
+@registry.action(weight=0)
+def supersede_on_a_spare_machine(world):
+    """Nobody switches off the old coordinators, and no other server knows the address of the restored one."""
+    spare, at = servers.Server(world, "spare", "hq", ADDRESS), ("--server", f"https://{ADDRESS}:8443")
+    old = ("--server", f"https://{world.servers['hq1'].machine.addresses[0]}:8443")
+    result = _restore(world, spare, "--supersede")
+    _require(result.status == 0, f"the restore: {result}")
+    world.tiercast("kv", "put", KEY, "old", *old, must=True)
+    spare.enable()
+    is_serving = world.wait_for(START_S, lambda: world.tiercast("kv", "put", KEY, "new", *at).status == 0)
+    _require(is_serving, "the restored server accepts no write")
+    for _attempt in range(3):
+        world.tiercast("kv", "put", KEY, "new", *at, must=True)
+        is_accepted = world.tiercast("kv", "put", KEY, "late", *old).status == 0
+        value = world.tiercast("kv", "get", KEY, *at, must=True).output.strip()
+        _require(not is_accepted or value == "late", "the old coordinator still accepts writes")
+        world.wait(CALM_S)
+    spare.is_enabled = False
     spare.scrap()
 
 

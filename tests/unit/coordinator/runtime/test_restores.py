@@ -92,7 +92,7 @@ def test_a_damaged_check_keeps_the_server_from_starting(tmp_path):
     root.write(restore_guard.FILE, b"")
     with pytest.raises(errors.DamagedError):
         restore_guard.check_first_start(root, clock.SystemClock())
-    restore_guard.schedule_check(root, (), ())  # as `store recover --supersede` does
+    restore_guard.schedule_check(root, (), ())
     restore_guard.check_first_start(root, clock.SystemClock())
 
 
