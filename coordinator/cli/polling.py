@@ -1,10 +1,13 @@
 """Prints progress lines while the command line polls the API."""
 
+from collections.abc import Callable
+
 from coordinator.cli import session
 from tiercast import errors
 from tiercast.connection import api_client, polling
 
 SLACK_S = polling.SLACK_S
+PATIENCE_S = 30.0  # several times as long as a failover, or the start of a server
 QUIET_S = 60.0  # most changes are complete sooner, and a longer wait should leave a trace in a pipeline's log
 
 
@@ -13,6 +16,24 @@ def retry_line(client: api_client.Client, error: errors.TiercastError) -> str:
     if isinstance(error, errors.UnreachableError):  # its message already names the address
         return f"{error.message}, retrying"
     return f"no answer from {client.place}, retrying: {error.message}"
+
+
+def call_patiently(
+    console: session.Session,
+    client: api_client.Client,
+    ask: api_client.Ask,
+    may_pass: Callable[[errors.TiercastError], bool],
+) -> api_client.Answer:
+    """Send a request, and repeat it for up to `PATIENCE_S` after each error for which `may_pass` is true."""
+    end, poller = console.clock.monotonic() + PATIENCE_S, Poller(console, client)
+    while True:
+        try:
+            return client.call(ask)
+        except errors.TiercastError as error:
+            if not may_pass(error) or console.clock.monotonic() >= end:
+                raise
+            poller.report(f"waiting: {error.message}")
+        console.sleep(polling.PAUSE_MAX_S)
 
 
 class Poller(polling.Poller):

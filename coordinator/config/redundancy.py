@@ -5,7 +5,7 @@ need neither the domain centre nor a relay. The module is pure.
 """
 
 import itertools
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ from tiercast.common import wording
 
 _WORDS = {core_params.MIC: "coordinator", core_params.WS: "web"}
 _ETCD = ("etcd_port", "etcd_certificates", "etcd_plain_port")
+_CORE = (core_params.MIC, core_params.WS, core_params.DC)
 _COPIED = {core_params.MIC: ("port", *_ETCD), core_params.WS: ("port",)}
 """The parameters that a new role takes from the first role of its type. A certificate is a file on one server."""
 _Plain = Mapping[str, Any]
@@ -77,6 +78,33 @@ def with_coordinators(document: model.Document, addresses: Mapping[names.ServerN
                 placed[server] = (*placed.get(server, ()), name)
     return msgspec.structs.replace(
         document, servers=servers | dict(document.servers), roles=roles, structure={**document.structure, site: placed}
+    )
+
+
+def without_coordinators(document: model.Document, servers: Collection[names.ServerName]) -> model.Document:
+    """Return the document without the coordinators and web roles of these servers. Another coordinator must remain.
+
+    A domain centre moves to a remaining coordinator that has none. A server that is left without roles is removed.
+    """
+    expanded = expansion.expand(document)
+    site = document_pair.master_site(expanded)
+    assert site is not None
+    hosts = {kind: [one.server for one in topology.roles_of_type(expanded, kind)] for kind in _CORE}
+    free = [one for one in hosts[core_params.MIC] if one and one not in servers and one not in hosts[core_params.DC]]
+    roles, placed = dict(document.roles), dict(document.structure[site])
+    for server in servers:
+        for name in placed[server]:
+            if roles[name].type == core_params.DC and free:
+                placed[free.pop(0)] += (name,)
+            elif roles[name].type in _CORE:
+                del roles[name]
+        placed[server] = tuple(name for name in placed[server] if document.roles[name].type not in _CORE)
+    emptied = {server for server in servers if not placed[server]}
+    return msgspec.structs.replace(
+        document,
+        servers={name: one for name, one in document.servers.items() if name not in emptied},
+        roles=roles,
+        structure={**document.structure, site: {name: one for name, one in placed.items() if name not in emptied}},
     )
 
 

@@ -26,7 +26,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from coordinator import names, role
 from coordinator.propagation import expected, server_facts, sync_states
-from coordinator.propagation.parent import children
+from coordinator.propagation.parent import authorization, children
 from coordinator.propagation.protocol import messages, objects, restarts, split_acks
 from tiercast.common import limits
 
@@ -561,6 +561,8 @@ class Convergence:
         """
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
+        if refused and facts.refused == authorization.REPLACED:
+            refused = "its replaced machine was refused; switch that machine off, because it may block the address"
         state_reason = self._state_reason(server)
         if facts.links and facts.ack is not None and self.keeps_newer_revision(server):
             awaited = restarts.awaited_revision(facts.ack)

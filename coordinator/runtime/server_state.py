@@ -25,8 +25,6 @@ from tiercast import errors
 from tiercast.common import settings
 
 RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then its successor usually listens
-ISOLATED_FILE = "identity/isolated"
-"""An empty file that marks the server of an isolated copy. A backup of the copy contains it too."""
 
 _LOG = logs.Log("runtime")
 
@@ -93,7 +91,7 @@ class ServerState(msgspec.Struct, frozen=True):
 
 def is_isolated(root: effects.Disk) -> bool:
     """Return whether `server restore --isolated` has created the server."""
-    return root.read(ISOLATED_FILE) is not None
+    return root.read(settings.ISOLATED_FILE) is not None
 
 
 def load_for_role(context: role.Context) -> ServerState:

@@ -21,6 +21,8 @@ PREFIX = "TIERCAST_"
 
 SOCKETS = ("shell", "view", "store")
 """The names of a server's sockets in its `run` directory."""
+ISOLATED_FILE = "identity/isolated"
+"""An empty file that marks the server of an isolated copy. A backup of the copy contains it too."""
 
 
 class LogForm(enum.StrEnum):

@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator.cli import completion, exits, install_line, options, session
+from coordinator.cli import completion, exits, install_line, options, polling, session
 from coordinator.cli.output import printing
 from coordinator.host import command_group, yes_option
 from coordinator.support import name_lists
@@ -154,8 +154,9 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
 
 
 def _create_token(console: session.Session, client: api_client.Client, body: dict[str, Any]) -> servers.LineMade:
+    ask = api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16))
     try:
-        response = client.call(api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16)))
+        response = polling.call_patiently(console, client, ask, _is_settling) if "replace" in body else client.call(ask)
     except api_client.ProblemError as error:
         if api_client.unknown_field(error) != "replace":
             raise
@@ -166,6 +167,13 @@ def _create_token(console: session.Session, client: api_client.Client, body: dic
     if "replace" in body:
         _warn_of_backlog(console, client, body["server"], "replaced")
     return response.as_(servers.LineMade)
+
+
+def _is_settling(error: errors.TiercastError) -> bool:
+    """Return whether an error may only mean that the system has not yet got over the loss of the machine. A token
+    whose response was lost is known to nobody, so another one can be created.
+    """
+    return api_client.code_of(error) in errors.TEMPORARY | {errors.ConflictError.code}
 
 
 def _servers_to_install(client: api_client.Client, site: str, *, install: bool) -> list[str]:

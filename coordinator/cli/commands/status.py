@@ -18,8 +18,8 @@ from coordinator.cli.output import (
 from coordinator.support import name_lists, states
 from tiercast import errors
 from tiercast.api import applications, base
-from tiercast.common import durations
-from tiercast.connection import api_client, waiting
+from tiercast.common import durations, settings
+from tiercast.connection import api_client, contexts, waiting
 
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
@@ -91,7 +91,8 @@ def status(  # noqa: PLR0913 one argument for each option
     if watch:
         with console.streaming():
             return _watch(console, client, query, (form, details))
-    answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
+    ask = api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}")
+    answer = polling.call_patiently(console, client, ask, lambda error: _may_be_starting_copy(console, error))
     view = answer.as_(base.StatusView)
     _print_status(console, answer, view, (form, details), application)
     if view.rollout and not answer.as_of:
@@ -99,6 +100,14 @@ def status(  # noqa: PLR0913 one argument for each option
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
     return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
+
+
+def _may_be_starting_copy(console: session.Session, error: errors.TiercastError) -> bool:
+    """Return whether the context is that of an isolated copy that does not respond yet. Any other outage is reported
+    immediately, because monitoring depends on that.
+    """
+    marker = contexts.path(console.environment).parent / settings.ISOLATED_FILE
+    return api_client.code_of(error) in errors.OUTAGE and marker.exists()
 
 
 def print_versions(

@@ -89,11 +89,15 @@ class AbsentServer(msgspec.Struct, frozen=True):
     name: names.ServerName
     outcome: Fate
     why: str = ""
-    """If the server would be unable to reconnect, the addresses that it would try."""
+    """If the server would be unable to reconnect, the addresses that it would try. Otherwise, what catching up means
+    for a removed server.
+    """
 
     @property
     def description(self) -> str:
         """Describe what the change means for the server, including the reason if there is one."""
+        if self.outcome == "will catch up":
+            return self.why or self.outcome
         return f"{self.outcome}: {self.why}" if self.why else self.outcome
 
 
@@ -356,7 +360,8 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     """Work out, for each offline server, whether it will be able to reconnect after the change. This covers the
     servers in the new or the active document, and any server that still has an older document.
     """
-    servers = set(topology.site_by_server(inputs.target.document))
+    placed = topology.site_by_server(inputs.target.document)
+    servers = set(placed)
     servers.update(*(topology.site_by_server(expanded.document) for _, expanded in inputs.live[:1]))
     servers.update(*(live.servers for live, _ in inputs.live))
     offline = sorted(inputs.absent & servers)
@@ -374,9 +379,10 @@ def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
     fates: list[AbsentServer] = []
     for name in offline:
         is_unenrolled = name in inputs.unenrolled
-        fates.append(
-            AbsentServer(name, "not enrolled yet") if is_unenrolled else _offline_outcome(name, known, listening)
-        )
+        fate = AbsentServer(name, "not enrolled yet") if is_unenrolled else _offline_outcome(name, known, listening)
+        if fate.outcome == "will catch up" and name not in placed:
+            fate = AbsentServer(name, fate.outcome, "is removed, and stops its roles if it reconnects")
+        fates.append(fate)
     return tuple(fates)
 
 

@@ -26,7 +26,8 @@ from tiercast.common import wording
 
 async def check(ctx: context.RequestContext, name: names.ServerName) -> objects.Admission:
     """Return the membership record of a coordinator's server whose machine can be replaced now. Raises
-    `NotFoundError` for an unknown server, and `RefusedError` if the replacement is not possible.
+    `NotFoundError` for an unknown server, `ConflictError` for an obstacle that may end soon, and
+    `RefusedError` for any other.
     """
     servers = membership.by_name(ctx.state.content)
     coordinators = {one.server for one in topology.master_site_coordinators(ctx.state.expanded)}
@@ -41,10 +42,9 @@ async def check(ctx: context.RequestContext, name: names.ServerName) -> objects.
             hint=f"run `tiercast server expel {name}`, and then `tiercast token create --server {name}`",
         )
     if admission.server_id == ctx.deps.server_id or backlogs.is_online(ctx, admission.server_id):
-        raise errors.RefusedError(
+        raise errors.ConflictError(
             f"cannot replace {name}, because it is still connected",
-            hint=f"switch off the old machine, and wait until `tiercast servers` shows {name} as offline; if only "
-            "its store is lost, run `tiercast store rejoin` there instead",
+            hint="switch off the old machine; if only its store is lost, run `tiercast store rejoin` there instead",
         )
     if not admission.key_digest:
         raise errors.RefusedError(
@@ -66,7 +66,7 @@ def _check_majority(
         if server != ctx.deps.server_id and not (backlogs.is_online(ctx, server) and runs_mic(ctx, server))
     )
     if 2 * len(missing) >= len(others):
-        raise errors.RefusedError(
+        raise errors.ConflictError(
             f"cannot replace {name}, because the store needs a majority without it, and no healthy coordinator is "
             f"known on {wording.listing(missing)}",
             hint="run `tiercast status`, and try again when the other coordinators are healthy",
@@ -93,7 +93,7 @@ def _check_not_voter(ctx: context.RequestContext, name: names.ServerName, site: 
     # A new leader may not have read the votes yet.
     groups += (key for key, one in standby.groups(ctx.state.expanded).items() if one.site == site and key not in sets)
     if groups:
-        raise errors.RefusedError(
+        raise errors.ConflictError(
             f"cannot replace {name} yet, because it may still be a voter of the standby group "
             f"{standby.display_name(min(groups))}",
             hint="try again in a minute; if the group has no active instance, run `tiercast switchover --force` first",

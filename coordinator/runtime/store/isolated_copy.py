@@ -23,12 +23,11 @@ from coordinator.mic.problems import notifying, tracking
 from coordinator.mic.servers import ws_certificate
 from coordinator.mic.state import alert_destinations, bootstrap, job_table, join_tokens, keys
 from coordinator.propagation.protocol import objects
-from coordinator.runtime import server_state
 from coordinator.runtime.store import adoption, handover, recovery
 from coordinator.store import commands, mvcc
 from coordinator.trust import authority, signing, tokens
 from tiercast import errors
-from tiercast.common import endpoints, limits, wording
+from tiercast.common import endpoints, limits, settings, wording
 from tiercast.connection import contexts
 
 SERVER = names.ServerName("copy")
@@ -81,7 +80,7 @@ def create(
     version = names.Version(manifest.version.generation, 1 + max(recovery.history_revisions(stored.state)))
     seed = bootstrap.create_signed_seed(own_keys, first, document, token, wall, version)
     _replace_identity(root, own_keys, identity, seed.trust)
-    root.write(server_state.ISOLATED_FILE, b"")
+    root.write(settings.ISOLATED_FILE, b"")
 
     # The seed's revision follows the backup's history, and is then adopted as in any other restore.
     content = bootstrap.verify_seed(seed, manifest.cluster)

@@ -13,7 +13,7 @@ import subprocess
 import pytest
 
 from bench.demo import addresses, cluster
-from tests.support import conditions, installation, store_network, store_page
+from tests.support import conditions, installation, steady_client, store_network, store_page
 from tiercast.connection import contexts
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.root, pytest.mark.timeout(480)]
@@ -26,16 +26,6 @@ import asyncio, tiercast, tiercast.aio
 client = tiercast.Client(retry=120)
 client.put("count", str(int(client.get("count").text) + 1))
 print(asyncio.run(tiercast.aio.Client(tiercast.Client(retry=120)).get("count")).text, client.get("count").version)
-"""
-WRITE_UNDER_LOCK = """
-import select, sys, tiercast
-client, count = tiercast.Client(), 0
-with client.lock("writer", ttl=30) as lock:
-    print("locked", flush=True)
-    while not select.select([sys.stdin], [], [], 0.1)[0]:
-        count += 1
-        assert client.txn([lock.condition], [tiercast.Put("written", str(count))]).succeeded
-print(count, client.get("written").version)
 """
 
 
@@ -68,24 +58,13 @@ class Machines:
     def replace_c3(self):
         """Run the guide's two commands for a machine whose directory is gone."""
         create, join = store_page.block("tiercast token create --server c3 --replace")
-        printed = conditions.until(lambda: self.run(LAPTOP, *create.words).out, "c3 is offline", WITHIN_S).split()
+        printed = self.must(LAPTOP, *create.words).out.split()
         assert (printed[1:3], printed[4::2]) == ([*join.words[:2]], [*join.words[3:-1:2]])
         assert self.at("c3", *printed[1:]).code == 0
         self.world.start("c3")
 
-    @contextlib.contextmanager
     def client_with_lock(self):
-        """Run a client with default settings, none of whose writes may fail or be repeated."""
-        self.run(LAPTOP, "kv", "del", "written")
-        python = [*self.world.inside[LAPTOP], installation.python(), "-c", WRITE_UNDER_LOCK]
-        environment = {contexts.VARIABLE: str(self.world.context_file), "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
-        with subprocess.Popen(
-            python, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as client:
-            assert client.stdout.readline() == "locked\n"
-            yield
-            count, version = client.communicate("\n", WITHIN_S)[0].split()
-        assert int(count) == int(version) > 0
+        return steady_client.running(self.world, LAPTOP, WITHIN_S)
 
     def is_connected(self, server):
         ran = self.run(LAPTOP, "servers", "-o", "json")
@@ -120,14 +99,15 @@ def form_cluster(machines):
             words[words.index("TOKEN")] = join[3]
             assert ["tiercast", *words] == [*join, "--now"]
         if words[-1] != "--now":
-            printed = machines.must(machine, *words).out.splitlines()
+            with machines.client_with_lock() if words[0] == "apply" else contextlib.nullcontext():
+                printed = machines.must(machine, *words).out.splitlines()
             continue
         machines.must(machine, *words[:-1], "--dir", str(machines.world.directory(machine)))
         machines.world.start(machine)
         conditions.until(machines.status, "the API responds", WITHIN_S)
 
 
-def test_the_commands_of_the_guide_form_a_cluster(machines):
+def test_the_commands_of_the_guide_form_a_cluster_without_disturbing_a_client(machines):
     form_cluster(machines)
     known = contexts.read(machines.world.context_file).contexts["c1"]
     assert known.servers == tuple(f"https://{machines.network.hosts[name]}:8443" for name in MACHINES)

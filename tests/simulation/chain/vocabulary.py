@@ -130,7 +130,7 @@ OPTIONS = {
     "--replace": (True,),
     **_all(STEP, "--wait --stage-time --prepare --prepared --withdraw --allow-removals --server"),
     **_all(DISPLAY, "--timeout --message --yes --dry-run --context --output --help --help-all"),
-    "--add-coordinators": "it rejects a written document, and the chain has one",
+    **_all("it rejects a written document, and the chain has one", "--add-coordinators --remove-coordinators"),
     **_all(UNUSED, "--draft --if-revision --step --strand --to"),
 }
 """The options of `apply` and `rollback`. An option with values must also work for `secret put`."""

@@ -46,6 +46,11 @@ _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--
     metavar="NAME=ADDRESS,...",
     help="Instead of giving a document, add a coordinator and a web role on each of these servers, which have joined.",
 )
+@options.selector_option(
+    "--remove-coordinators",
+    metavar="NAME,...",
+    help="Instead of giving a document, remove the coordinator and the web role from each of these servers.",
+)
 @options.application("Take only this application's section from the document, and release only that.")
 @prepared.options
 @rollout_options.given
@@ -83,7 +88,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     source = (str(prepared.revision_number(client)),) if modes["prepared"] else source
     saved = None if draft or coordinators else plan_file.read(source)
     if coordinators:
-        document_source, choice = _add_coordinators(client, coordinators, choice)
+        document_source, choice = _change_coordinators(client, coordinators, choice)
     else:
         document_source = saved.source if saved else sources.from_arguments(source, draft)
     review.require_terminal_or_yes(console, choice)
@@ -135,21 +140,25 @@ def _request_fields(
     }
 
 
-def _pop_coordinators(given: dict[str, Any], *, has_document: bool) -> str:
-    coordinators: str = given.pop("add_coordinators", "")
-    if coordinators and (has_document or given["application"]):
-        raise errors.UsageError("--add-coordinators cannot be combined with a document, --app or a prepared revision")
-    return coordinators
+def _pop_coordinators(given: dict[str, Any], *, has_document: bool) -> tuple[str, str] | None:
+    """Return the coordinators to add and those to remove, or None if neither option is given."""
+    added, removed = given.pop("add_coordinators", ""), given.pop("remove_coordinators", "")
+    if added and removed:
+        raise errors.UsageError("--add-coordinators and --remove-coordinators cannot be combined")
+    if (added or removed) and (has_document or given["application"]):
+        option = "--add-coordinators" if added else "--remove-coordinators"
+        raise errors.UsageError(f"{option} cannot be combined with a document, --app or a prepared revision")
+    return (added, removed) if added or removed else None
 
 
-def _add_coordinators(
-    client: api_client.Client, wanted: str, choice: review.ChangeOptions
+def _change_coordinators(
+    client: api_client.Client, coordinators: tuple[str, str], choice: review.ChangeOptions
 ) -> tuple[sources.DocumentRef, review.ChangeOptions]:
-    """Return the document with more coordinators, and options that apply it only to the revision that it extends."""
+    """Return the document with other coordinators, and options that apply it only to the revision that it changes."""
     from coordinator.cli.commands.configuration import new_coordinators  # noqa: PLC0415 loads the document's model
 
     review.require_terminal_or_yes(session.current(), choice)
-    document_source, revision = new_coordinators.build(session.current(), client, wanted)
+    document_source, revision = new_coordinators.build(session.current(), client, *coordinators)
     return document_source, msgspec.structs.replace(choice, if_revision=choice.if_revision or revision)
 
 

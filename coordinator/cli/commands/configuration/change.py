@@ -246,6 +246,11 @@ class ChangeSubmitter:
         `refused`.
         """
         planned = self._plan(source, rollout_options.extract_from_request(request))
+        end = self._console.clock.monotonic() + in_steps.CONNECT_S
+        while self._choice.yes and (new := in_steps.awaited_members(planned)) and self._console.clock.monotonic() < end:
+            self._console.progress(f"waiting for {wording.listing(new)} to connect")
+            self._console.sleep(2 * in_steps.POLL_S)
+            planned = self._plan(source, rollout_options.extract_from_request(request))
         if not planned.steps:
             raise refused
         if self._choice.yes:

@@ -17,6 +17,7 @@ from tiercast.common import wording
 from tiercast.connection import api_client
 
 ALL = -1
+CONNECT_S, POLL_S = 30.0, 0.5  # a server that has just been started connects within seconds
 
 
 options = shared_options.combine(
@@ -62,6 +63,11 @@ def confirmation_prompt(planned: base.Planned, step: int | None) -> str:
             else f"take the first of these {step_count} steps"
         )
     return f"take these {step_count} steps"
+
+
+def awaited_members(planned: base.Planned) -> tuple[str, ...]:
+    """Return the offline servers to which a migration would copy the store."""
+    return tuple(server for step in planned.steps if step.action == "store.members" for server in step.waits_for)
 
 
 def refuse_risky_migration(planned: base.Planned) -> None:

@@ -1,6 +1,6 @@
-"""Builds the document for `tiercast apply --add-coordinators`.
+"""Builds the document for `tiercast apply --add-coordinators` and `--remove-coordinators`.
 
-The option never replaces a document that a user has written, because that user's next apply would undo the change.
+Neither option replaces a document that a user has written, because that user's next apply would undo the change.
 """
 
 import textwrap
@@ -11,8 +11,18 @@ import msgspec
 
 from coordinator import names
 from coordinator.cli import session, sources
+from coordinator.cli.commands.configuration import in_steps
 from coordinator.cli.output import document_text
-from coordinator.config import core_params, document_pair, equivalence, expansion, model, redundancy, topology
+from coordinator.config import (
+    core_params,
+    document_pair,
+    equivalence,
+    expansion,
+    model,
+    redundancy,
+    release_labels,
+    topology,
+)
 from coordinator.config.reading import section_index
 from coordinator.support import dns_names, name_lists
 from tiercast import errors
@@ -20,23 +30,33 @@ from tiercast.api import base
 from tiercast.connection import api_client
 
 FILE = "system.yaml"
-CONNECT_S, POLL_S = 30.0, 0.5  # a server that has just been started connects within seconds
 _EXAMPLE = "--add-coordinators c2=10.1.0.12,c3=10.1.0.13"
 
 
-def build(console: session.Session, client: api_client.Client, wanted: str) -> tuple[sources.DocumentRef, int]:
-    """Return the active document with the coordinators in `wanted` and their web roles, and the active revision."""
+def build(
+    console: session.Session, client: api_client.Client, wanted: str, unwanted: str = ""
+) -> tuple[sources.DocumentRef, int]:
+    """Return the active document with the coordinators in `wanted` or without those in `unwanted`, and the active
+    revision.
+    """
     active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
     assert active.revision is not None, "one is active"
     revision = active.revision.version.revision
     basis = client.call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
-    document = model.decode(basis.document.encode())
-    addresses = _parse(wanted, document)
-    target = redundancy.with_coordinators(document, addresses)
-    _check_count(target)
+    # An upgrade changes the labels without the source, and an apply keeps them.
+    document = release_labels.with_releases(model.decode(basis.document.encode()), release_labels.Releases())
+    addresses = {} if unwanted else _parse(wanted, document)
+    target = _without(document, unwanted) if unwanted else redundancy.with_coordinators(document, addresses)
+    _check_count(len(topology.roles_of_type(expansion.expand(target), core_params.MIC)))
     files: tuple[sources.File, ...] = (sources.File(FILE, document_text.yaml_text(target)),)
     is_generated = [file.name for file in active.files] == [f"revision-{revision}.json"]
-    if not is_generated and [file.text for file in active.files] != [document_text.yaml_text(document)]:
+    lines = sorted(document_text.yaml_text(document).splitlines())  # the stored document has another order
+    if not is_generated and [sorted(file.text.splitlines()) for file in active.files] != [lines]:
+        if unwanted:
+            raise errors.RefusedError(
+                "the active document was written by hand, so its next apply would add the coordinators again",
+                hint="remove their mic and ws roles from your document and apply it, or use `tiercast edit`",
+            )
         if target != document:
             raise _written_document_error(document, target, active)
         files = tuple(sources.File(file.name, file.text) for file in active.files)
@@ -67,12 +87,25 @@ def _parse(wanted: str, document: model.Document) -> Mapping[names.ServerName, s
     return result
 
 
-def _check_count(target: model.Document) -> None:
-    count = len(topology.roles_of_type(expansion.expand(target), core_params.MIC))
+def _without(document: model.Document, unwanted: str) -> model.Document:
+    hosts = [one.server for one in topology.roles_of_type(expansion.expand(document), core_params.MIC) if one.server]
+    servers = dict.fromkeys(map(names.ServerName, name_lists.split(unwanted)))
+    for server in servers:
+        if server not in hosts:
+            raise errors.UsageError(
+                f"no coordinator runs on {server[:64]!r}", hint=f"the coordinators run on {', '.join(hosts)}"
+            )
+    _check_count(len(hosts) - len(servers), is_removal=True)
+    return redundancy.without_coordinators(document, servers)
+
+
+def _check_count(count: int, *, is_removal: bool = False) -> None:
     if count not in {1, 3, 5}:
         raise errors.UsageError(
             f"the system would have {count} coordinators, but must have 1, 3 or 5",
-            hint=f"add two servers at a time, as in {_EXAMPLE}",
+            hint="remove two servers at a time, and keep at least one"
+            if is_removal
+            else f"add two servers at a time, as in {_EXAMPLE}",
         )
 
 
@@ -90,7 +123,7 @@ def _written_document_error(document: model.Document, target: model.Document, ac
 def _wait_until_connected(console: session.Session, client: api_client.Client, server: str) -> None:
     """Raise `NotFoundError` if a server has not joined, and `ConflictError` if it does not connect."""
     ask = api_client.Ask(path=f"{api_client.CFG}/servers/{urllib.parse.quote(server, safe='')}")
-    deadline = console.clock.monotonic() + CONNECT_S
+    deadline = console.clock.monotonic() + in_steps.CONNECT_S
     try:
         while not client.call(ask).as_(base.Described).server.linked:
             if console.clock.monotonic() > deadline:
@@ -99,7 +132,7 @@ def _wait_until_connected(console: session.Session, client: api_client.Client, s
                     hint=f"start it with `tiercast server install --now` or `tiercast server run` on {server}",
                 )
             console.progress(f"waiting for {server} to connect")
-            console.sleep(POLL_S)
+            console.sleep(in_steps.POLL_S)
     except api_client.ProblemError as error:
         if error.problem.code != errors.NotFoundError.code:
             raise

@@ -4,7 +4,8 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator.config import model
+from coordinator.cli.output import document_text
+from coordinator.config import model, redundancy
 from tests.support import fake_mic, mic_world, terminal
 from tiercast.api import base
 
@@ -75,3 +76,43 @@ def test_a_written_document_is_kept_and_the_lines_are_printed(cli):
 def test_one_command_creates_the_join_tokens_of_several_servers(cli):
     assert len(cli.run("token", "create", "--server", "c2,c3", "-o", "json").json()["tokens"]) == 2
     assert [request.server for _, request in cli.system.requests] == ["c2", "c3"]
+
+
+@pytest.fixture
+def three(cli):
+    addresses = dict(entry.split("=") for entry in NEW.split(","))
+    document = redundancy.with_coordinators(mic_world.basic(), addresses)
+    file = base.File("system.yaml", document_text.yaml_text(document))
+    cli.system.answers[Verb.BASIS] = base.Basis(model.canonical(document).decode())
+    cli.system.answers[Verb.SHOW] = base.Shown(fake_mic.REVISION, (file,))
+    return cli
+
+
+@pytest.mark.parametrize(("removed", "left"), [("c2,c3", "c1"), ("c1,c3", "c2")])
+def test_the_remaining_coordinator_keeps_every_core_role(three, removed, left):
+    assert three.run("apply", "--remove-coordinators", removed, "--yes").exit == 0
+    document = yaml.safe_load(applied(three)[0].source.files[0].text)
+    assert [*document["servers"]] == [*document["structure"]["central"]] == [left]
+    assert sorted(document["structure"]["central"][left]) == sorted(document["roles"])
+    assert {role["type"] for role in document["roles"].values()} >= {"mic", "ws", "dc"}
+
+
+@pytest.mark.parametrize("words", [["c2"], ["c2,c2"], ["c1,c2,c3"], ["c2,c9"], ["c2,c3", "--add-coordinators", NEW]])
+def test_a_bad_removal_changes_nothing(three, words):
+    assert three.run("apply", "--yes", "--remove-coordinators", *words).exit == 64
+    assert applied(three) == []
+
+
+def test_a_removal_keeps_a_written_document(three):
+    three.system.answers[Verb.SHOW] = base.Shown(fake_mic.REVISION, (base.File("mine.yaml", "schema: tiercast/2\n"),))
+    assert three.run("apply", "--remove-coordinators", "c2,c3", "--yes").exit == 4
+    assert applied(three) == []
+
+
+def test_a_replacement_waits_for_the_failover_but_not_for_ever(cli):
+    verb, words = Verb.LINE_CREATE, ("token", "create", "--server", "c3", "--replace")
+    problems = [base.Problem(code, "not yet") for code in ("unknown_outcome", "no_coordinator", "conflict")]
+    cli.system.answers[verb] = [*problems, cli.system.answers.get(verb, fake_mic.GOOD[verb])]
+    assert "tiercast server join" in cli.run(*words).out
+    cli.system.answers[verb] = problems[-1]
+    assert cli.run(*words).exit == 4

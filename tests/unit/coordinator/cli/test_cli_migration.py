@@ -8,6 +8,7 @@ import pytest
 
 from coordinator import names
 from coordinator.config import model
+from coordinator.config.migration import mic
 from tests.support import fake_mic, fake_mic_migration, terminal
 from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
 from tiercast.api import base
@@ -59,6 +60,14 @@ def test_a_script_starts_nothing_that_would_wait_for_who_is_away(cli: terminal.T
     cli.system.answers[Verb.APPLY] = STARTED
     assert cli.run("apply", "system.yaml", "--yes", "--step", "2").exit == 0
     assert cli.system.request(Verb.APPLY).steps == 2
+
+
+def test_a_new_coordinator_may_still_be_connecting(cli: terminal.Terminal) -> None:
+    copying = msgspec.structs.replace(PLANNED.steps[1], action=mic.ACTION, waits_for=("c3",))
+    connecting = msgspec.structs.replace(PLANNED, steps=(PLANNED.steps[0], copying))
+    cli.system.answers[Verb.PLAN] = [connecting, connecting, PLANNED]
+    done = cli.run("apply", "system.yaml", "--yes")
+    assert (done.exit, "waiting for c3 to connect" in done.stderr) == (0, True)
 
 
 def test_the_steps_are_planned_with_the_rollout_options_of_the_command(cli: terminal.Terminal) -> None:

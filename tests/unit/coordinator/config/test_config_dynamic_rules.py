@@ -235,6 +235,7 @@ def test_a_server_removed_while_away_may_still_run_what_moved_from_it() -> None:
     assert made.verdict == "direct"
     assert [warned.rule for warned in made.warnings] == ["D10"]
     assert [(one.name, one.outcome) for one in made.absent] == [("n2", "will catch up")]
+    assert made.absent[0].description.startswith("is removed")
 
 
 def override(rule: str, expires: str) -> Change:

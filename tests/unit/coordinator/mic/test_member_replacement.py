@@ -150,9 +150,9 @@ async def test_an_unsafe_replacement_is_refused_at_the_token_and_at_the_join(clu
     machine = await cluster.new_machine()
     event(cluster)
     code, problem = await cluster.create_token()
-    assert (code, cause in problem["detail"]) == ("refused", True)
+    assert (code, cause in problem["detail"]) == ("conflict", True)
     code, problem = await machine.ask(cluster.mic)
-    assert (code, cause in problem.detail) == ("refused", True)
+    assert (code, cause in problem.detail) == ("conflict", True)
     assert not cluster.ctx.state.content.trust.content.revoked
 
 

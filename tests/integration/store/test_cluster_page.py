@@ -1,28 +1,28 @@
-"""Runs "Test a backup" and "Recover from the loss of a majority" of docs/how-to/run-a-cluster.md on three machines
-that were set up without a document.
+"""Runs the commands of docs/how-to/run-a-cluster.md on three machines that were set up without a document.
+`test_three_machines.py` replaces a member.
 """
 
+import contextlib
 import json
 import re
 import shlex
 import shutil
 
 import pytest
-import yaml
 
 from bench.demo import addresses, cluster
-from tests.support import conditions, store_network, store_page
+from tests.support import conditions, steady_client, store_network, store_page
 
 pytestmark = [
     pytest.mark.story,
     pytest.mark.integration,
     pytest.mark.root,
     pytest.mark.extended,
-    pytest.mark.timeout(900),
+    pytest.mark.timeout(1800),
 ]
 
 MEMBERS, SPARE = ("c1", "c2", "c3"), "spare"
-WITHIN_S = 240.0
+WITHIN_S = 600.0
 REFUSED = 4
 ARCHIVE = ("hq.tcb", "--passphrase-file", "passphrase.txt")
 
@@ -31,11 +31,19 @@ class Machines:
     def __init__(self, network, world):
         self.network, self.world = network, world
         world.inside = dict(network.inside())
-        self._tokens = []
+        self._tokens, self.meanings, self.launchers = [], {}, {}
 
     def run(self, machine, *words, variables=()):
         self.world.inside[""] = (*self.world.inside[machine], "env", *variables)
-        return self.world.run(*words)
+        with self._installed_on(machine):
+            return self.world.run(*words)
+
+    @contextlib.contextmanager
+    def _installed_on(self, machine):
+        with pytest.MonkeyPatch.context() as patch:
+            if machine in self.launchers:
+                patch.setattr(cluster, "command", lambda: str(self.launchers[machine]))
+            yield
 
     def must(self, machine, *words, variables=()):
         ran = self.run(machine, *words, variables=variables)
@@ -47,32 +55,33 @@ class Machines:
 
     def type(self, line):
         """Run a line of the page. The machines have no systemd, no terminal and no default directory."""
+        for word, meaning in self.meanings.items():
+            line = line.replace(word, meaning)
         line = re.sub(r"10\.1\.0\.1(\d)", lambda match: self.network.hosts[f"c{match[1]}"], line)
-        machine, variables, command, file = re.fullmatch(
-            r"(?:(\w+)\$)? *(\w+=\S+)? *tiercast (.*?)(?: > (\S+))? *(?:#.*)?", line
-        ).groups("")
+        machine, variables, command = re.fullmatch(r"(?:(\w+)\$)? *(\w+=\S+)? *tiercast (.*?) *(?:#.*)?", line).groups(
+            ""
+        )
         words = [self._tokens.pop(0) if word == "TOKEN" else word for word in shlex.split(command) if word != "--now"]
         if words[:2] == ["server", "run"]:
             self.world.start(machine if machine in MEMBERS else "copy")
             return None
         words += ["--dir", str(self.world.directory(machine))] if machine in MEMBERS else []
-        words += ["--yes"] if words[0] == "apply" or words[1:2] in (["recover"], ["expel"]) else []
-        if variables:  # the copy has just been started
-            conditions.until(lambda: not self.run(SPARE, *words, variables=[variables]).code, line, WITHIN_S)
+        asks = {"apply", "upgrade", "recover", "expel"}.intersection(words[:2]) and "status" not in words
+        words += ["--yes"] if asks else []
         ran = self.must(machine or SPARE, *words, variables=variables.split())
         self._tokens += re.findall(r"tc1\.\S+", ran.out)
-        if file:
-            (self.world.root / file).write_text(ran.out)
         if words[:2] == ["server", "stop"]:
             assert self.world.shells.pop(machine if machine in MEMBERS else "copy").wait(WITHIN_S) == 0
         if "--now" in command:
-            self.world.start(machine)
-            conditions.until(lambda: self._is_connected(machine), f"{machine} connects", WITHIN_S)
+            self.start(machine)
         return ran
 
-    def _is_connected(self, server):
-        ran = self.run(SPARE, "servers", "-o", "json")
-        return ran.code == 0 and any(row["server"] == server and row["linked"] for row in json.loads(ran.out))
+    def start(self, machine):
+        with self._installed_on(machine):
+            self.world.start(machine)
+
+    def with_client(self):
+        return steady_client.running(self.world, SPARE, WITHIN_S)
 
     def type_block(self, holding):
         blocks = (store_page.PAGES / "run-a-cluster.md").read_text().split("```")[1::2]
@@ -80,8 +89,8 @@ class Machines:
         return [self.type(line) for line in block.strip("\n").splitlines()]
 
 
-@pytest.fixture(scope="module")
-def machines():
+@contextlib.contextmanager
+def empty_machines():
     with store_network.Network([*MEMBERS, SPARE]) as network:
         places = {name: addresses.ServerAddress(name, "central", network.hosts[name]) for name in MEMBERS}
         places["copy"] = addresses.ServerAddress("copy", "central", network.hosts[SPARE])
@@ -89,15 +98,42 @@ def machines():
             machines = Machines(network, world)
             world.inside["copy"] = world.inside[SPARE]
             try:
-                machines.type("c1$ tiercast server init --name c1 --address 10.1.0.11 --now")
-                machines.type("tiercast token create --server c2,c3")
-                for name in MEMBERS[1:]:
-                    machines.type(f"{name}$ tiercast server join TOKEN --at 10.1.0.11:7401 --now")
-                machines.type("tiercast apply --add-coordinators c2=10.1.0.12,c3=10.1.0.13")
-                machines.wait_for("converged: 3/3", "status")
                 yield machines
             finally:
                 world.cut_power(list(world.shells))
+
+
+@pytest.fixture(scope="module")
+def machines():
+    with empty_machines() as machines:
+        machines.type("c1$ tiercast server init --name c1 --address 10.1.0.11 --now")
+        machines.wait_for("converged: 1/1", "status")
+        with machines.with_client():
+            machines.type_block("# grow")
+        yield machines
+
+
+def test_the_cluster_shrinks_and_grows_again_without_disturbing_a_client(machines):
+    with machines.with_client():
+        machines.type_block("# shrink")
+        machines.wait_for("converged: 1/1", "status")
+        machines.type("tiercast apply --add-coordinators c2=10.1.0.12,c3=10.1.0.13")
+    machines.wait_for("converged: 3/3", "status")
+
+
+def test_a_renewed_token_expires_later(machines):
+    def newest():
+        tokens = json.loads(machines.must(SPARE, "admin", "token", "list", "-o", "json").out)["tokens"]
+        return max(tokens, key=lambda token: token["expires"] if token["name"] == "shop" else 0)
+
+    machines.must(SPARE, "admin", "add", "shop", "--role", "viewer", "--no-password")
+    secret = machines.must(SPARE, "admin", "token", "create", "shop").out.strip()
+    before = newest()
+    machines.meanings = {"renew ID": f"renew {before['id']}"}
+    with machines.with_client():
+        machines.type_block("token renew")
+    assert newest()["expires"] > before["expires"]
+    assert "shop" in machines.must(SPARE, "whoami", variables=[f"TIERCAST_TOKEN={secret}"]).out
 
 
 def test_the_export_of_a_backup_equals_the_export_of_the_keys(machines):
@@ -133,16 +169,10 @@ def test_the_cluster_returns_to_three_members_after_the_loss_of_two(machines):
         shutil.rmtree(world.directory(name))
     machines.type_block("store recover")
     machines.wait_for("today", "kv", "get", "app/colour")
-
-    machines.type_block("> three-mics.yaml")
-    document = yaml.safe_load((world.root / "three-mics.yaml").read_text())
-    for name in MEMBERS[1:]:
-        del document["servers"][name]
-        for role in document["structure"]["central"].pop(name):
-            del document["roles"][role]
-    (world.root / "one-mic.yaml").write_text(yaml.safe_dump(document))
-    machines.type_block("one-mic.yaml")
-    machines.type_block("apply three-mics.yaml")
+    with machines.with_client():
+        removed, *_ = machines.type_block("--strand")
+        assert "will catch up" not in removed.stderr
+        machines.type_block("# grow")
 
     machines.wait_for("converged: 3/3", "status")
     world.cut_power(["c1"])
