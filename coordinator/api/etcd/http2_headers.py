@@ -10,6 +10,7 @@ import hpack
 
 HEADER_BYTES: Final = 16 * 1024  # all headers of one request
 CACHED_HEADERS: Final = 16
+CACHED_BYTES: Final = 1536  # of one block; that of a forwarded call includes a certificate
 _REQUIRED: Final = (b":method", b":scheme", b":path")
 _PSEUDO: Final = frozenset({*_REQUIRED, b":authority"})
 _OF_HTTP1: Final = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
@@ -63,7 +64,7 @@ class Decoder:
         is_unchanged = before == (table.maxsize, tuple(table.dynamic_entries))
         if not is_unchanged or len(self._cache) >= CACHED_HEADERS:
             self._cache.clear()
-        if is_unchanged and len(block) <= HEADER_BYTES // CACHED_HEADERS:
+        if is_unchanged and len(block) <= CACHED_BYTES:
             self._cache[block] = decoded
         return decoded
 

@@ -65,7 +65,7 @@ class Port(listener.Listener):
     def disconnect_clients(self) -> None:
         """Close the connections whose calls this port serves or forwards."""
         for connection in tuple(self.http2.connections):
-            connection.close()
+            connection.abort()
         self.http2.client_connections.abort_established()
 
     async def close(self) -> None:

@@ -18,14 +18,18 @@ from typing import Final
 
 import anyio
 import anyio.abc
+import msgspec
 
 from coordinator import names, role
 from coordinator.config import core_params, expansion
 from coordinator.hop import resolver
 from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state, takeover
+from coordinator.propagation import site_reader
+from coordinator.propagation.protocol import objects
 from coordinator.store import port
 from coordinator.support import connection_errors, tcp
+from coordinator.trust import signing
 from tiercast import errors
 from tiercast.common import endpoints, limits, redaction
 
@@ -51,16 +55,20 @@ Wait = Callable[[float], Awaitable[None]]
 
 
 class LeaderLocator:
-    """Looks up the active coordinator's etcd endpoint in the store."""
+    """Looks up the active coordinator's etcd endpoint in the store. A lookup takes only a few reads, because a
+    standby that cannot finish one in time closes its connections.
+    """
 
-    def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:
-        self._store, self._cluster, self._own = store, cluster, own
-        self._known: tuple[names.ServerId, int, endpoints.Endpoint | None] | None = None
+    def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:  # noqa: ARG002 released
+        self._store, self._own = store, own
+        self._holder: tuple[names.ServerId, int, str] | None = None
+        """The leader's server, the store revision of the configuration, and the server's name at that revision."""
+        self._endpoints: tuple[int, dict[names.ServerName, endpoints.Endpoint]] = 0, {}
 
     @property
     def server(self) -> names.ServerId | None:
         """The server of the endpoint that `find` has returned last."""
-        return None if self._known is None else self._known[0]
+        return None if self._holder is None else self._holder[0]
 
     async def find(self) -> endpoints.Endpoint | None:
         """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError` if the
@@ -70,16 +78,21 @@ class LeaderLocator:
         target = await self._store.get(keys.TARGET)
         if holder is None or target is None:
             return None
-        if self._known is None or self._known[:2] != (holder, target.mod_revision):
-            stored_state = await state.load(self._store, self._cluster)
-            admission = None if stored_state is None else stored_state.content.admissions.get(holder)
-            endpoint = None
-            if stored_state is not None and admission is not None:
-                endpoint = etcd_endpoints(stored_state.expanded).get(admission.content.name)
-            self._known = holder, target.mod_revision, endpoint
+        if self._endpoints[0] != target.mod_revision:
+            self._endpoints = target.mod_revision, await self._read_endpoints(target)
+        if self._holder is None or self._holder[:2] != (holder, target.mod_revision):
+            self._holder = holder, target.mod_revision, await leadership.server_display_name(self._store, holder)
         # A verified address also works during an outage of DNS, and does not lead a proxy back to itself.
-        known = self._known[2]
+        known = self._endpoints[1].get(names.ServerName(self._holder[2]))
         return None if known is None else endpoints.Endpoint(resolver.last_verified(known.host), known.port)
+
+    async def _read_endpoints(self, target: port.KeyValue) -> dict[names.ServerName, endpoints.Endpoint]:
+        try:
+            digest = objects.decode_target(signing.decode_envelope(target.value).payload).active.digest
+            body = await state.body(self._store, digest)
+            return etcd_endpoints(site_reader.read(body, site_reader.NO_SERVER)) if body else {}
+        except (msgspec.MsgspecError, ValueError) as error:
+            raise errors.DamagedError("the active configuration in the store cannot be read") from error
 
     async def wait(self, timeout_s: float) -> None:
         """Wait until the active coordinator may have changed, for at most `timeout_s`."""

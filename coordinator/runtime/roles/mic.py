@@ -378,6 +378,8 @@ class MicRole:
         self._met = False
         self._reopened.set()
         self._reopened = anyio.Event()
+        if self._driver is not None:  # the standby's etcd port would keep looking for the leader in the closed store
+            await self._etcd.serve(self._etcd_opener(self._store, None))
 
     async def _open_when_released(self) -> None:
         """Open the store, and retry while its directory or port is in use. After a store move, the process that

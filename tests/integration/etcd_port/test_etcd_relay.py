@@ -6,6 +6,7 @@ import pytest
 
 from bench import ports
 from coordinator import names
+from coordinator.mic.state import keys
 from coordinator.runtime.roles import etcd_relay
 from tests.integration.etcd_port import test_etcd_api as shops
 from tests.support import conditions, mic_world
@@ -144,3 +145,12 @@ async def test_the_active_coordinator_is_found_from_its_lease_and_the_document()
             other = names.ServerId("id-other")
             assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, other).find() == found
             assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None
+
+
+async def test_the_lookup_does_not_read_the_other_servers_or_the_history(monkeypatch) -> None:
+    world = mic_world.World(document=shops.with_port(2379))
+    await world.open()
+    scanned, scan = [], world.store.scan
+    monkeypatch.setattr(world.store, "scan", lambda prefix, **more: scanned.append(prefix) or scan(prefix, **more))
+    assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, names.ServerId("id-other")).find()
+    assert {keys.ADMISSIONS, keys.RECORDS}.isdisjoint(scanned)
