@@ -13,10 +13,11 @@ from coordinator.config.key_schemas import library, preparation
 from tiercast.api import findings
 from tiercast.common import key_names, key_tree, limits, wording
 
-MAX_COST: Final = 5_000_000
-"""The limit for the size of a value times `preparation.weight`. The worst schema and value then take about 0.1 s."""
+MAX_COST: Final = 2_500_000
+"""The limit for the size of a value times `preparation.weight`. The worst schema and value then take about 0.2 s."""
 TURN_COST: Final = 50_000  # after this much work, about a millisecond at worst, other requests get a turn
 KEY_COST: Final = 500  # of finding a key's rules and decoding its value
+_JSON_WEIGHT: Final = 4  # of decoding a list or an object
 _EXPLAINED_COST: Final = 20_000  # items times weight; the library builds an error for each item and alternative
 _CACHED: Final = 4096  # kinds of keys for each schema
 _ANY_NAME: Final = "/"  # stands for all names that a schema does not mention
@@ -37,6 +38,7 @@ class _Rules:
     def __init__(self, schema: key_tree.Schema) -> None:
         self.schema, self.weight = schema, preparation.weight(schema)
         self.types, self.choices = key_tree.named_types(schema, schema)
+        self.weight += _JSON_WEIGHT if self.types & {"array", "object"} else 0
         self._validator = library.validator(schema)
         self._is_decimal = {"number", "string"} <= self.types
 
@@ -163,7 +165,7 @@ class Folder:
         texts = {key[len(prefix) :].decode(): value.decode(errors="replace") for key, value in values.items()}
         size_bytes = sum(len(name) + len(text) for name, text in texts.items())
         cost = size_bytes * rules.weight if self._prepared.has_conditions else 0
-        if max(cost, sum(itertools.starmap(self.cost, values.items()))) > 2 * MAX_COST:
+        if max(cost, sum(itertools.starmap(self.cost, values.items()))) > 4 * MAX_COST:
             yield Problem(shown, "the keys are too large to be checked together; apply each subfolder separately")
             return
         decoded = {}

@@ -253,6 +253,7 @@ def test_a_schema_from_kv_configure_rejects_a_typo_from_every_client(user):
     assert (valid.returncode, lock.returncode, message in typo.stderr) == (0, 0, True)
 
     assert user.run("kv", "configure", "shop/", "--no-history", "--yes").returncode == 64  # it belongs to that of /kv/
+    assert user.run("kv", "configure", "shop/{site}/", "--history", "--yes").returncode == 64
     assert user.run("kv", "configure", "shop/", "--no-schema", "--yes").returncode == 0
     assert user.run("kv", "put", "shop/port", "808O").returncode == 0
 

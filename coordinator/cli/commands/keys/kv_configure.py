@@ -51,8 +51,7 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
     console = session.current()
     if (history is None and file is None and not no_schema) or (file is not None and no_schema):
         raise errors.UsageError("give --history or --no-history, or one of --schema FILE and --no-schema")
-    if not prefix or key_names.leading_slash_hint(prefix):
-        raise errors.UsageError(f"invalid prefix {prefix!r}", hint=key_names.leading_slash_hint(prefix) or "use /kv/")
+    _check_prefix(prefix)
     schema = None if file is None else _read_schema(file, prefix)
     choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
     review.require_terminal_or_yes(console, choice)
@@ -84,6 +83,14 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
     return sender.execute(f"{api_client.CFG}/apply", request, source)
 
 
+def _check_prefix(prefix: str) -> None:
+    try:
+        msgspec.convert(prefix.encode().decode(), model.HistoryPrefix)
+    except ValueError:
+        hint = key_names.leading_slash_hint(prefix) or "give a short name without braces, or /kv/ for all keys"
+        raise errors.UsageError(f"invalid prefix {prefix[:80]!r}", hint=hint) from None
+
+
 def _read_schema(file: str, prefix: str) -> Mapping[str, Any]:
     """Read and check a schema in JSON or YAML, so that an error shows a line of the user's own file."""
     if not prefix.endswith("/"):
@@ -93,7 +100,8 @@ def _read_schema(file: str, prefix: str) -> Mapping[str, Any]:
         parts = [part for _, _, part in section_index.parts(tuple(texts.items()))]
     except section_index.UnreadableError as error:
         is_about_document = "tiercast" in error.hint or "templates" in error.hint
-        raise errors.UsageError(error.message, hint="" if is_about_document else error.hint) from None
+        message = error.message.replace("the document must be a map of sections", "a schema must be an object")
+        raise errors.UsageError(message, hint="" if is_about_document else error.hint) from None
     if len(parts) != 1:
         raise errors.UsageError(f"{file} must contain exactly one JSON Schema, but has {len(parts)}")
     try:
