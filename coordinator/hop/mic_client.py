@@ -20,11 +20,15 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, versions
 from coordinator.propagation.transfer import encoding
 from tiercast import errors
+from tiercast.api import routes
 from tiercast.common import limits
 
 _NO_LINK = names.LinkId(0)
 LINK_WAIT_S = 3.0  # a restarting MIC is back within this time, so that callers do not notice
 CUT_OFF_S = 10.0  # longer than a failover, so another web role probably has a coordinator
+_LONG_POLLS = frozenset(
+    route.verb.value for route in routes.ROUTES if "wait_s" in getattr(route.request, "__struct_fields__", ())
+)
 
 Output = (
     events.Dial
@@ -61,18 +65,20 @@ class ClientMachine:
     @property
     def deadline(self) -> float:
         """Return when the next `Tick` is due."""
-        other = self.asks.deadline
-        return self.subscriber.deadline if other is None else min(self.subscriber.deadline, other)
+        own, other = min(self.subscriber.deadline, self.subscriber.search.successor_due_at), self.asks.deadline
+        return own if other is None else min(own, other)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle a tick or an event on the connection."""
         match event:
             case events.FrameReceived(link, messages.Answer() as answer):
+                self.subscriber.search.record_response(link, now)
                 return self._filter_outputs(self.asks.on_response(link, answer))
             case events.FrameReceived(link, messages.Ask() as ask):
                 return self._filter_outputs(self.asks.on_request(link, ask))
             case events.Tick():
-                return self._filter_outputs((*self.asks.tick(now), *self.subscriber.handle(event, now)))
+                outputs = (*self.asks.tick(now), *self.subscriber.handle(event, now))
+                return self._filter_outputs((*outputs, *self.subscriber.search.seek_successor(now)))
             case events.Disconnected(link):
                 return self._filter_outputs((*self.asks.on_disconnect(link), *self.subscriber.handle(event, now)))
             case _:
@@ -81,6 +87,8 @@ class ClientMachine:
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to the coordinator. The result arrives as `Answered(number, ...)`."""
         owner = requests.Requester(None, number)
+        if verb not in _LONG_POLLS:
+            self.subscriber.search.expect_response(now)
         return self._filter_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now))
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
@@ -116,6 +124,8 @@ class ClientMachine:
         for output in inner:
             if isinstance(output, events.Authenticated):
                 self.asks.accepted = versions.concurrent_request_limit(output.protocol)
+            if isinstance(output, events.Close):  # the end of a connection to a frozen peer is reported much later
+                outputs += self._filter_outputs(self.asks.on_disconnect(output.link))
             if isinstance(output, requests.RequestReceived):
                 outputs += self._filter_outputs(self.asks.answer(output.link, output.id, "not_allowed", b""))
             elif isinstance(

@@ -31,6 +31,11 @@ back-off, the attempt's timeouts and a margin.
 _ROUNDS = 8  # after this many doublings, the wait has reached its limit
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 _LAGS_WHEN_CUT_OFF = 3  # a parent that has just restarted has a heartbeat before the third attempt
+LATE_S = 0.25  # without a response on a fast line, before a child with users' requests looks for a successor
+SUCCESSOR_S = 0.05  # between its attempts
+_LATE_MAX_S = 2.0
+_ROUND_TRIPS = 4  # a connection needs three
+_SEARCH_S = 2 * limits.SILENT_S  # after the loss of the parent
 
 Address = tuple[str, int]
 
@@ -110,9 +115,11 @@ class Attempt(msgspec.Struct):
 class Search:
     """A child's list of possible parents, and its attempts to connect to them."""
 
-    def __init__(self, longest_s: float = limits.BACKOFF_CLAMP_MIN_S) -> None:
-        """Start without parents. `longest_s` is the maximum back-off before a connection attempt."""
-        self._longest_s = longest_s
+    def __init__(self, longest_s: float = limits.BACKOFF_CLAMP_MIN_S, *, is_urgent: bool = False) -> None:
+        """Start without parents. `longest_s` is the maximum back-off before a connection attempt. A child that
+        `is_urgent` has almost no back-off for as long as a takeover may take.
+        """
+        self._longest_s, self._is_urgent = longest_s, is_urgent
         self.parents: tuple[events.Parent, ...] = ()
         self.relays: tuple[events.Parent, ...] = ()
         """The parents that are relays of the child's own site. Asking them costs the site's line nothing."""
@@ -146,6 +153,8 @@ class Search:
         self._referrer_attempts = 0
         self._rejections: dict[events.Parent, int] = {}
         """The number of consecutive handshakes that each overloaded parent has rejected."""
+        self._request_at = self._successor_at = self._searches_until = -math.inf
+        self._late_s = _LATE_MAX_S
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
@@ -219,6 +228,45 @@ class Search:
             return ()
         return self._seek_candidate(self.main, now, stale=stale, quiet=quiet, relays_only=relays_only)
 
+    def expect_response(self, now: float) -> None:
+        """Record that the parent has been sent a request that it should answer promptly."""
+        if self.main is not None and self._request_at <= self.main.heard:
+            self._request_at = now
+
+    def record_response(self, link: names.LinkId, now: float) -> None:
+        if (attempt := self.attempt_by_link(link)) is not None:
+            attempt.heard = now
+
+    @property
+    def successor_due_at(self) -> float:
+        """Return when `seek_successor` has work: once the parent is late, or an attempt hangs after its loss."""
+        main, candidate = self.main, self.candidate
+        if main is None or len(self.parents) < 2:
+            return math.inf
+        if main.phase is not AttemptPhase.LINKED:
+            late_at = main.since if main.since < self._searches_until else math.inf
+        elif self._request_at > main.heard:
+            late_at = self._request_at
+        else:
+            late_at = main.heard + limits.HEARTBEAT_S + 2 * LATE_S
+        if candidate is not None:
+            late_at = max(late_at, candidate.since) if candidate.phase is AttemptPhase.DIALLING else math.inf
+        return max(late_at + self._late_s, self._successor_at)
+
+    def seek_successor(self, now: float) -> tuple[events.Dial, ...]:
+        """Ask the next coordinator whether it has taken over from a silent one. Only an active coordinator accepts a
+        child, so a parent that is merely slow keeps its connection.
+        """
+        if self.main is None or now < self.successor_due_at:
+            return ()
+        others = [parent for parent in self.parents if parent.server != self.main.parent.server]
+        self._successor_at = now + (SUCCESSOR_S if others else _SEARCH_S)
+        if not others:
+            return ()
+        self.candidate = self._attempt(others[self._tried % len(others)], now)
+        self._tried += 1
+        return (events.Dial(self.candidate.dial, self.candidate.parent, 0.0),)
+
     def _seek_candidate(
         self, main: Attempt, now: float, *, stale: bool, quiet: bool, relays_only: bool
     ) -> tuple[events.Dial, ...]:
@@ -287,6 +335,8 @@ class Search:
 
     def _dial(self, attempt: Attempt) -> events.Dial:
         delay = backoff.delay_s(self._round, limits.BACKOFF_MIN_S, self._longest_s)
+        if attempt.since < self._searches_until:
+            delay = 2 * SUCCESSOR_S
         if rejections := self._rejections.get(attempt.parent):
             delay = backoff.delay_s(rejections - 1, self._longest_s, limits.BACKOFF_BUSY_S)
         if self.hurry:
@@ -339,6 +389,8 @@ class Search:
         old = self.main if attempt is self.candidate else None
         if old is not None:
             self.main, self.candidate = attempt, None
+        self._late_s = min(self._late_s, LATE_S + _ROUND_TRIPS * (now - attempt.since))
+        self._searches_until = -math.inf
         attempt.phase, attempt.since, self.latest = AttemptPhase.LINKED, now, attempt.parent
         self._lags.pop(attempt.parent, None)
         self._stale_links += 1
@@ -352,6 +404,8 @@ class Search:
         use.
         """
         was_link = attempt is self.current_attempt
+        if was_link and self._is_urgent and len(self.parents) > 1:
+            self._searches_until = now + _SEARCH_S
         if was_link:
             self._next, self._round = (
                 -1,

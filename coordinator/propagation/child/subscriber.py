@@ -122,7 +122,8 @@ class Subscriber:
         """The coordinator heartbeats that still have to be reported to the parent (see `store_signs`)."""
         forwards_user_requests = me.kind in messages.PEOPLE
         self._search = parent_search.Search(
-            limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S
+            limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S,
+            is_urgent=forwards_user_requests,
         )
         self._referrals = referrals.ParentList(())
         self._coordinators: tuple[events.Parent, ...] = ()
@@ -142,6 +143,11 @@ class Subscriber:
     def parent(self) -> events.Parent | None:
         linked = self._search.current_attempt
         return None if linked is None else linked.parent
+
+    @property
+    def search(self) -> parent_search.Search:
+        """The search for a parent, with which the owner may look for the successor of a silent coordinator."""
+        return self._search
 
     def stale_since(self, now: float) -> float | None:
         """Return the monotonic time since which the child's configuration has been stale, or None if it is not
