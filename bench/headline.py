@@ -64,6 +64,7 @@ KV = {
     "Write outage when the leader is paused for 3 s": ("leader paused for 3 s", "writes_stopped_s"),
 }
 """The end of the case and the name of the figure for each row."""
+PYTHON_FAULTS = ("killed", "frozen", "unplugged")
 
 
 class UnusableError(errors.TiercastError):
@@ -223,8 +224,12 @@ def _value(figures: Iterable[measures.Measure], system: str, ending: str, figure
 
 def _kv(folder: Folder) -> str:
     figures = measures.medians(folder.figures("kv"))
-    systems, rows = ("tiercast etcd listener", "etcd"), []
-    for title, key in KV.items():
+    wanted, rows = [("tiercast etcd listener", title, key) for title, key in KV.items()], []
+    for fault in PYTHON_FAULTS:
+        if _find(figures, "tiercast Python client", *(key := (f"leader {fault}", "writes_stopped_s"))):
+            wanted.append(("tiercast Python client", f"Write outage of the Python client, leader {fault}", key))
+    for client, title, key in wanted:
+        systems = client, "etcd"
         ours, theirs = (_find(figures, system, *key) for system in systems)
         ratio = f"{ours / theirs:.2f}" if ours and theirs else "-"
         rows.append((title, *(_value(figures, system, *key) for system in systems), ratio))

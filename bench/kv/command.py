@@ -62,7 +62,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.IntRange(0, 100),
     default=1,
     show_default=True,
-    help="How often the leader of three members is killed, and how often it is frozen. Use 0 to skip this.",
+    help="How often the leader of three members is killed, frozen and unplugged. Use 0 to skip this.",
 )
 @click.option("--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True)
 @click.option(

@@ -1,7 +1,8 @@
 """Measures for how long writes stop when the leader of three coordinators, or of three etcd members, fails.
 
-The client has a connection to every member and starts a put on each of them every `EVERY_S`. Both systems run
-with their default timeouts.
+The client has a connection to every member and starts a put on each of them every `EVERY_S`. During the same faults,
+one default Python client writes to the coordinators, one put after another. Both systems run with their default
+timeouts.
 """
 
 import asyncio
@@ -9,25 +10,32 @@ import contextlib
 import itertools
 import os
 import pathlib
+import shutil
 import signal
 import statistics
+import subprocess
 import tempfile
+import threading
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Protocol
 
-from bench import measures
+import tiercast
+from bench import measures, showing
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import etcd_client, load, systems
 from bench.store import etcd, ours
 from coordinator.host import procfs
 from tiercast.common import limits
+from tiercast.connection import contexts
 
 EVERY_S = 0.05
 PUT_S = 0.5  # the timeout of each put
 PAUSE_S = 3.0
 STEADY_S = 2.0  # all members must accept writes for this long before and after a fault
 LIMIT_S = 90.0
+PYTHON_CLIENT = "tiercast Python client"
+TABLE = "ip tiercast-bench"
 KEY = b"bench/failover"
 PLACES = {f"c{number}": addresses.ServerAddress(f"c{number}", "central", f"127.0.71.{number}") for number in (1, 2, 3)}
 DOCUMENT = f"""
@@ -46,7 +54,9 @@ roles:
   ic1: {{type: ic, order: 1}}
   dc1: {{type: dc, order: 1}}
   ws1: {{type: ws, order: 1}}
-structure: {{central: {{c1: [mic1, ic1, dc1, ws1], c2: [mic2], c3: [mic3]}}}}
+  ws2: {{type: ws, order: 2}}
+  ws3: {{type: ws, order: 3}}
+structure: {{central: {{c1: [mic1, ic1, dc1, ws1], c2: [mic2, ws2], c3: [mic3, ws3]}}}}
 """
 
 
@@ -63,6 +73,12 @@ class Cluster(Protocol):
     async def restart(self, member: str) -> None:
         """Kill any remaining processes of a member, and start the member again."""
         ...
+
+    def match_packets(self, member: str) -> str:
+        """Return the nftables expression for the packets to a member."""
+        ...
+
+    def create_python_client(self) -> tiercast.Client | None: ...
 
 
 class Coordinators:
@@ -82,6 +98,14 @@ class Coordinators:
     async def restart(self, member: str) -> None:
         await asyncio.to_thread(self._world.cut_power, [member])
         self._world.start(member)
+
+    def match_packets(self, member: str) -> str:
+        return f"ip daddr {PLACES[member].address}"
+
+    def create_python_client(self) -> tiercast.Client:
+        known = contexts.read(self._world.context_file)
+        context, ca = known.contexts[known.current], self._world.directory("c1") / "identity" / "ca.pem"
+        return tiercast.Client(servers=context.servers, ca=str(ca), token=context.token)
 
 
 @contextlib.asynccontextmanager
@@ -115,6 +139,7 @@ class EtcdMembers:
     def __init__(self, base: pathlib.Path) -> None:
         ports = {f"e{number}": (ours.free_port(), ours.free_port()) for number in range(len(PLACES))}
         self._arguments = dict(zip(ports, etcd.arguments(base, ports), strict=True))
+        self._ports = ports
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self.endpoints: Mapping[str, etcd_client.Endpoint] = {
             name: etcd_client.Endpoint(f"{ours.HOST}:{port}") for name, (port, _peer) in ports.items()
@@ -128,6 +153,12 @@ class EtcdMembers:
         self._processes[member] = await asyncio.create_subprocess_exec(
             *self._arguments[member], stderr=asyncio.subprocess.DEVNULL
         )
+
+    def match_packets(self, member: str) -> str:
+        return f"ip daddr {ours.HOST} tcp dport {{ {', '.join(map(str, self._ports[member]))} }}"
+
+    def create_python_client(self) -> None:
+        return None
 
     async def kill(self, member: str) -> None:
         """Kill a member if it is running."""
@@ -150,57 +181,102 @@ async def etcd_members() -> AsyncIterator[Cluster]:
 
 
 async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
-    """Measure how long writes stop when the leader fails. The leader is killed `rounds` times, frozen `rounds`
-    times, and paused briefly once. Raises `UnseenError` if the cluster does not recover.
+    """Measure how long writes stop when the leader fails. The leader is killed, frozen and unplugged `rounds` times
+    each, and paused briefly once. Raises `UnseenError` if the cluster does not recover.
     """
     figures = []
-    for fault, count in (("killed", rounds), ("frozen", rounds), (f"paused for {PAUSE_S:g} s", 1)):
+    for fault, count in (
+        ("killed", rounds),
+        ("frozen", rounds),
+        ("unplugged", rounds),
+        (f"paused for {PAUSE_S:g} s", 1),
+    ):
+        if fault == "unplugged" and not (shutil.which("nft") and _run_nft(f"add table {TABLE}; delete table {TABLE}")):
+            showing.message("an unplugged leader is not measured, because that needs root and nftables\n")
+            continue
         try:
             outages = [await _outage(members, fault) for _ in range(count)]
         except TimeoutError:
             raise observe.UnseenError(f"{members.name} did not recover within {LIMIT_S:g} s") from None
-        case, foreign = f"{members.name}, 3 members, leader {fault}", max(load for _, load in outages)
-        durations_s = [outage_s for outage_s, _ in outages]
-        values = {"writes_stopped_s": statistics.median(durations_s)}
-        values |= {"writes_stopped_max_s": max(durations_s)} if count > 1 else {}
-        figures += [
-            measures.Measure(bench="kv", case=case, figure=name, value=round(value, 3), foreign=foreign)
-            for name, value in values.items()
-        ]
+        for client in outages[0][0]:
+            case, foreign = f"{client}, 3 members, leader {fault}", max(load for _, load in outages)
+            durations_s = [by_client[client] for by_client, _ in outages]
+            values = {"writes_stopped_s": statistics.median(durations_s)}
+            values |= {"writes_stopped_max_s": max(durations_s)} if count > 1 else {}
+            figures += [
+                measures.Measure(bench="kv", case=case, figure=name, value=round(value, 3), foreign=foreign)
+                for name, value in values.items()
+            ]
     return figures
 
 
-async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
-    """Inject one fault into the leader. Return the longest time without an acknowledged write, and the share of the
-    CPU that unrelated programs used.
+async def _outage(members: Cluster, fault: str) -> tuple[dict[str, float], float]:
+    """Inject one fault into the leader. Return each client's longest time without an acknowledged write, and the share
+    of the CPU that unrelated programs used.
     """
     async with asyncio.timeout(LIMIT_S), contextlib.AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(etcd_client.connected(endpoint)) for endpoint in members.endpoints.values()
         ]
         await _until_steady(clients)
+        acknowledged = {members.name: [time.monotonic()]}
+        writers = [asyncio.create_task(_keep_writing(clients, acknowledged[members.name]))]
+        if (program := members.create_python_client()) is not None:
+            stack.callback(program.close)
+            stack.callback((is_over := threading.Event()).set)
+            times = acknowledged[PYTHON_CLIENT] = [time.monotonic()]
+            writers.append(asyncio.create_task(asyncio.to_thread(_keep_putting, program, times, is_over)))
+        stack.callback(writers[0].cancel)
+        await _until_all_write(acknowledged, writers)
         address = await clients[0].leader()
         leader = next(name for name, endpoint in members.endpoints.items() if endpoint.address == address)
         pids = members.pids(leader)
         used = load.Used([pid for name in members.endpoints if name != leader for pid in members.pids(name)])
-        acknowledged = [time.monotonic()]
-        writing = asyncio.create_task(_keep_writing(clients, acknowledged))
-        stack.callback(writing.cancel)
+        for times in acknowledged.values():
+            del times[:-1]
+        if fault == "unplugged":
+            stack.enter_context(_drop_packets(members.match_packets(leader)))
         if fault == "killed":
             _signal(pids, signal.SIGKILL)
         else:
             await _freeze(pids)
-        is_pause = fault not in {"killed", "frozen"}
-        if is_pause:
+        if is_pause := fault.startswith("paused"):
             await asyncio.sleep(PAUSE_S)
             _signal(pids, signal.SIGCONT)
-        since = time.monotonic()
-        while not is_steady(acknowledged, since):  # noqa: ASYNC110 the condition depends on the time
-            await asyncio.sleep(EVERY_S)
-        result = longest_gap_s(acknowledged), used.foreign()
+        await _until_all_write(acknowledged, writers)
+        result = {client: longest_gap_s(times) for client, times in acknowledged.items()}, used.foreign()
     if not is_pause:
         await members.restart(leader)
     return result
+
+
+async def _until_all_write(acknowledged: Mapping[str, Sequence[float]], writers: list[asyncio.Task[None]]) -> None:
+    """Wait until every client writes steadily. Raises the error of a call that has failed."""
+    since = time.monotonic()
+    while not all(is_steady(times, since) for times in acknowledged.values()):
+        for failed in (await asyncio.wait(writers, timeout=EVERY_S))[0]:
+            failed.result()
+
+
+def _keep_putting(client: tiercast.Client, acknowledged: list[float], is_over: threading.Event) -> None:
+    while not is_over.wait(EVERY_S):
+        client.put(KEY.decode(), "")
+        acknowledged.append(time.monotonic())
+
+
+@contextlib.contextmanager
+def _drop_packets(match: str) -> Iterator[None]:
+    """Make a frozen member's kernel fall silent too."""
+    if not _run_nft(f"table {TABLE} {{ chain drops {{ type filter hook input priority 0; {match} drop; }}; }}"):
+        raise observe.UnseenError("nftables has rejected the rule that unplugs the leader")
+    try:
+        yield
+    finally:
+        _run_nft(f"delete table {TABLE}")
+
+
+def _run_nft(commands: str) -> bool:
+    return not subprocess.run(["nft", commands], capture_output=True, check=False).returncode
 
 
 def longest_gap_s(times: Sequence[float]) -> float:
