@@ -88,6 +88,7 @@ LONG_TIMEOUTS_S = {
     "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "tiercast.common.limits.LEASE_TTL_S": 600.0},
     # After these timeouts, the Python client would leave its direct connection for HTTPS.
     "client": {"tiercast.direct.CONNECT_S": 10.0, "tiercast.direct_connection.PING_S": 60.0},
+    "addresses": {"tiercast.connection.failover.LATE_S": 4.0},
     "calls": {"tiercast.connection.time_limits.FIRST_ATTEMPT_S": 60.0, "tiercast.connection.time_limits.LEAVE_S": 60.0},
 }
 IN_CI = bool(os.environ.get("CI"))

@@ -19,7 +19,7 @@ from typing import Any
 from tiercast import direct_connection, errors
 from tiercast.api import frames, kv
 from tiercast.common import backoff
-from tiercast.connection import api_client, connections, contexts, https, key_requests, proxy
+from tiercast.connection import api_client, connections, contexts, failover, https, key_requests, proxy
 from tiercast.connection.portable import ownership, runtimes, threads
 
 CONNECT_S = 2.0  # for each step of opening a connection
@@ -152,12 +152,7 @@ class Channel:
 
     def _refresh(self) -> None:
         with contextlib.suppress(errors.TiercastError):
-            self._request_endpoints()
-
-    def _request_endpoints(self) -> tuple[kv.Endpoint, ...]:
-        ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
-        with contextlib.closing(self._client.copy()) as client:
-            return client.call(ask).as_(kv.Endpoints).endpoints
+            _request_endpoints(self._client)
 
     async def standby(self, runtime: runtimes.Runtime, wait_s: float) -> direct_connection.Connection | None:
         """Return the caller's connection to a standby, or None if it must read from the active coordinator."""
@@ -229,7 +224,7 @@ class Channel:
             self._endpoints, self._offered = offered, ()
             return True
         try:
-            endpoints = self._request_endpoints()
+            endpoints = _request_endpoints(self._client)
         except errors.TiercastError as error:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
@@ -257,9 +252,38 @@ class Channel:
                 parser.feed(data)
             if response == frames.Response(frames.CONNECTION):
                 connection = kind(link.tls_socket, link.target)
+                connection.late_s = failover.late_s(link.round_trip_s)
+                connection.start_search = functools.partial(_start_search, self._client, endpoint)
                 on_failure.pop_all()
                 return connection
         return None
+
+
+def _request_endpoints(client: https.HttpsClient) -> tuple[kv.Endpoint, ...]:
+    ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
+    with contextlib.closing(client.copy()) as own:
+        return own.call(ask).as_(kv.Endpoints).endpoints
+
+
+def _start_search(client: https.HttpsClient, endpoint: kv.Endpoint, silent: direct_connection.Connection) -> bool:
+    return threads.start_optional("search", lambda: silent.end_search(has_successor=_search(client, endpoint, silent)))
+
+
+def _search(client: https.HttpsClient, endpoint: kv.Endpoint, silent: direct_connection.Connection) -> bool:
+    """Return whether the active coordinator is at another address than a silent connection. It can then take over the
+    requests, also those of a standby.
+    """
+    owner = ownership.Owner()
+    while silent.is_silent and not owner.is_inherited:
+        try:
+            active = [one for one in _request_endpoints(client) if one.active]
+        except errors.TiercastError as error:
+            if api_client.code_of(error) not in errors.OUTAGE:
+                break
+            time.sleep(RETRY_S)
+        else:
+            return bool(active) and endpoint not in active and silent.is_silent
+    return False
 
 
 @functools.cache

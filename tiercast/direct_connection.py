@@ -6,6 +6,7 @@ caller gets its response without a switch of threads.
 Invariants:
 
 - Once a connection has failed, every unfinished request on it raises `OSError`.
+- A slow coordinator keeps its connection. Brief silence only makes the client look for a successor.
 - A forked child touches neither the socket nor the lock of its parent's connection.
 """
 
@@ -23,16 +24,19 @@ from collections.abc import Callable
 from typing import TypeVarTuple
 
 from tiercast import direct_requests, errors
-from tiercast.api import frames
-from tiercast.connection import connections
+from tiercast.api import base, frames
+from tiercast.connection import connections, failover
 from tiercast.connection.portable import ownership, runtimes
 
 CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
 PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen
+SEARCH_CHECK_S = 0.025  # how often a waiting caller checks whether a successor has been found
 FRESH_S = 0.002  # after a response, the connection is used again without a check for its end
 _RECORDS = 64  # read at a time, so that an event loop can run its other tasks
 _BACKLOG_RECORDS = frames.WINDOW_BYTES // 64  # enough for a stream's whole window of the smallest batches
 _RECORD_BYTES = 16 * 1024
+
+_WAITS = frozenset({frames.STREAM, frames.TURN, base.Verb.KV_WATCH.value})
 
 _Arguments = TypeVarTuple("_Arguments")
 
@@ -74,6 +78,33 @@ class Connection(abc.ABC):
         self._numbers = itertools.count(1)
         self._pinged_at: float | None = None
         self._is_retired = False
+        self._last_call = 0
+        """The number of the latest request that expects a prompt response."""
+        self.late_s = failover.LATE_S
+        """The silence before a call sends a ping, and again before `start_search` is called."""
+        self.start_search: Callable[[Connection], bool] = lambda _connection: False
+        """Starts looking for a successor, and returns whether `end_search` will be called."""
+        self._search_at = -math.inf
+        """The earliest time for the next search, which is infinite during a search."""
+        self._has_successor = False
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether a caller is waiting while a ping is unanswered."""
+        return self._pinged_at is not None and bool(self._exchanges) and not self.failure
+
+    def end_search(self, *, has_successor: bool) -> None:
+        """Report the result of a search, from any thread. The callers give up a connection that has a successor."""
+        if has_successor:
+            self._has_successor = True
+        else:
+            self._search_at = time.monotonic() + PING_S  # so that searches add little to an overload
+
+    def _next_check_s(self) -> float:
+        if self._pinged_at is not None and self._search_at == math.inf:
+            return SEARCH_CHECK_S
+        is_expecting = self._pinged_at is not None or self._last_call in self._exchanges
+        return min(failover.LATE_S, CHECK_S) if is_expecting else CHECK_S
 
     @property
     def is_idle(self) -> bool:
@@ -210,6 +241,8 @@ class Connection(abc.ABC):
         if not self._exchanges:
             self._received_at, self._pinged_at = time.monotonic(), None
         self._exchanges[exchange.number] = exchange
+        if request.verb not in _WAITS:
+            self._last_call = exchange.number
         self._send(request)
 
     def _transfer_if_idle(self) -> None:
@@ -267,12 +300,20 @@ class Connection(abc.ABC):
         """Also detect a frozen coordinator, whose kernel still acknowledges packets."""
         self._transfer()
         now = time.monotonic()
-        if self._pinged_at is not None and now - self._pinged_at > PING_S:
+        if self._has_successor:
+            raise ConnectionError("another coordinator has taken over")
+        if self._pinged_at is None:
+            silent_s = now - self._received_at
+            if silent_s > PING_S or (silent_s >= self.late_s and self._last_call in self._exchanges):
+                self._pinged_at = now
+                self._send(frames.Ping())
+        elif now - max(self._pinged_at, self._received_at + PING_S) > PING_S:
             self.fell_silent = True
             raise TimeoutError("timed out")
-        if self._pinged_at is None and now - self._received_at > PING_S:
-            self._pinged_at = now
-            self._send(frames.Ping())
+        elif now >= max(self._pinged_at + self.late_s, self._search_at):
+            self._search_at = math.inf
+            if not self.start_search(self):
+                self.end_search(has_successor=False)
 
     def _fail(self, reason: str) -> None:
         if not self.failure:
@@ -322,7 +363,8 @@ class ThreadConnection(Connection):
         deadline = time.monotonic() + timeout_s
         try:
             while not (exchange.responses or self.failure) and (left_s := deadline - time.monotonic()) > 0:
-                self._wait_once(exchange, min(left_s, CHECK_S))
+                is_checking = exchange.number == self._last_call or self._reader in {None, exchange}
+                self._wait_once(exchange, min(left_s, self._next_check_s() if is_checking else CHECK_S))
         finally:
             self._with_lock(self._stop_waiting, exchange)
 

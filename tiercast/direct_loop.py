@@ -11,6 +11,7 @@ import ssl
 import time
 
 from tiercast import direct_connection
+from tiercast.connection import failover
 
 COMBINED = 8  # requests in one write, so that the coordinator starts while the program prepares further ones
 TIMER_S = 2 * direct_connection.CHECK_S  # a wait gets its timer only this long before its end, so most need none
@@ -28,7 +29,7 @@ class LoopConnection(direct_connection.Connection):
         self._deadlines: dict[asyncio.Future[None], float] = {}
         """The ends of the waits that have no timer yet."""
         self._check: asyncio.TimerHandle | None = None
-        self._is_flush_scheduled = self._waits_for_space = False
+        self._is_flush_scheduled = self._waits_for_space = self._is_resting = False
 
     async def _wait(self, exchange: direct_connection.Exchange, timeout_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -43,8 +44,10 @@ class LoopConnection(direct_connection.Connection):
             if self._loop is None:
                 self._loop = loop
                 loop.add_reader(self._descriptor, self._on_ready)
-                self._check = loop.call_later(direct_connection.CHECK_S, self._on_check)
+                self._plan_check(loop)
                 self._follow_unsent()
+            elif self._is_resting and exchange.number == self._last_call:
+                self._plan_check(loop)
             await woken
         finally:
             exchange.wake = None
@@ -61,10 +64,16 @@ class LoopConnection(direct_connection.Connection):
             self._with_lock(self._transfer)
             self._follow_unsent()
 
+    def _plan_check(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._check is not None:
+            self._check.cancel()
+        delay_s = self._next_check_s()
+        self._check, self._is_resting = loop.call_later(delay_s, self._on_check), delay_s > failover.LATE_S
+
     def _on_check(self) -> None:
-        assert self._loop is not None
-        self._check = self._loop.call_later(direct_connection.CHECK_S, self._on_check)
         self._with_lock(self._transfer_and_check)
+        if self._loop is not None:
+            self._plan_check(self._loop)
         now = time.monotonic()
         for woken in [one for one, deadline in self._deadlines.items() if deadline - now < TIMER_S]:
             woken.get_loop().call_later(self._deadlines.pop(woken) - now, _resolve, woken)

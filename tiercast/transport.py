@@ -18,7 +18,6 @@ from tiercast.connection.portable import runtimes
 
 PAUSE_S = 0.25
 SILENT_S = 5  # a server's machine counts as down after this much silence; a brief packet loss ends sooner
-IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
@@ -37,7 +36,7 @@ class InvalidDocumentError(errors.TiercastError):
 
 def connect(system: contexts.Context) -> api_client.Client:
     """Return an HTTPS client that gives up on a silent server early, because the caller repeats its requests."""
-    return https.HttpsClient(system, silent_s=SILENT_S, idle_s=IDLE_S)
+    return https.HttpsClient(system, silent_s=SILENT_S, idle_s=https.REPEATABLE_IDLE_S)
 
 
 def create(system: contexts.Context, retry_s: float) -> "Transport":
@@ -221,9 +220,13 @@ class Transport:
         unknown_outcome: errors.TiercastError | None = None
         while True:
             try:
-                return await self._attempt_either_path(request, to_ask, timeout_s, call)
+                answer = await self._attempt_either_path(request, to_ask, timeout_s, call)
             except errors.TiercastError as cause:
                 error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
+            else:
+                if answer.is_repeated and call is not None:
+                    call.mark_repeated()
+                return answer
             if is_unanswered and to_ask().method != "GET":
                 error = errors.UnknownOutcomeError(f"{error.message}; the change may or may not have been made")
             if isinstance(error, errors.UnknownOutcomeError):

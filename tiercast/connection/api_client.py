@@ -99,6 +99,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The addresses of the web roles, separated by commas, if the server has announced them."""
     unsaved_reason: str = ""
     """Why those addresses could not be saved in the cache, or an empty string."""
+    is_repeated: bool = False
+    """Whether the request was sent more than once, so that a copy may still be on its way."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that

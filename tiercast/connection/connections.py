@@ -52,9 +52,8 @@ class Connection:
         self.proxy = proxy.choose(environment, server[0])
         self.idle_since: float | None = None
         """When the last response ended, or None if the connection has not carried a request yet."""
-        self.accept_s: float | None = None
-        """A shorter timeout for the TCP connection alone."""
-        self.was_accepted = False
+        self.round_trip_s = 0.0
+        """How long the TCP connection took to open."""
         self._tls = tls
         self._proxy_failure = ""
         self._socket: ssl.SSLSocket
@@ -81,8 +80,9 @@ class Connection:
     async def _open(
         self, runtime: runtimes.Runtime, timeout_s: float, silent_s: int, through: http_proxy.Proxy | None
     ) -> None:
-        with await _connect(runtime, through.address if through else self.server, self.accept_s or timeout_s) as plain:
-            self.was_accepted = True
+        started_at = time.monotonic()
+        with await _connect(runtime, through.address if through else self.server, timeout_s) as plain:
+            self.round_trip_s = time.monotonic() - started_at
             if through:
                 await runtimes.send_all(runtime, plain, through.request(self.target), timeout_s)
                 response = http_proxy.Response()
@@ -151,17 +151,18 @@ class Connection:
 class Pool:
     """The idle connections of one client. Threads may share a pool, and a forked process starts with an empty one."""
 
-    def __init__(self, idle_s: float) -> None:
-        self._idle_s = idle_s
+    def __init__(self) -> None:
         self._idle: dict[Server, collections.deque[Connection]] = {}
         weakref.finalize(self, _close_all, self._idle)
 
-    def acquire(self, server: Server) -> Connection | None:
-        """Return the most recently used connection to a server that still appears to work."""
+    def acquire(self, server: Server, idle_s: float) -> Connection | None:
+        """Return the most recently used connection to a server that has been idle for less than `idle_s` seconds,
+        and still appears to work.
+        """
         with contextlib.suppress(LookupError):
             while True:
                 connection = self._idle[server].pop()
-                if time.monotonic() - (connection.idle_since or 0.0) < self._idle_s and connection.is_reusable():
+                if time.monotonic() - (connection.idle_since or 0.0) < idle_s and connection.is_reusable():
                     return connection
                 connection.close()
         return None

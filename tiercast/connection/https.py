@@ -2,38 +2,55 @@
 
 - The client trusts only the context's CA, also at the addresses that it has learned.
 - The client tries the addresses in the order of `known_addresses`, and moves on to the next address if a server cannot
-  reach a coordinator.
-- If a request for a change gets no response, the client never sends it to another server automatically, because the
-  change may already have been made. The caller may repeat the request with the same idempotency key.
+  reach a coordinator. `failover` decides when to pass over a silent server.
+- If a change gets no response, the client sends it again only if it is repeatable, because the change may already
+  have been made.
 - A connection is used again if the server has not closed it.
 - A proxy's error page counts as a missing response.
 - Refused connections are retried briefly (see `retry`).
 """
 
+import contextlib
 import copy
 import math
 import os
+import re
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from tiercast import errors
 from tiercast.common import clock as clocks
 from tiercast.common import compatibility_modes, limits
-from tiercast.connection import api_client, client_token, connections, contexts, http_messages, known_addresses, retry
+from tiercast.connection import (
+    api_client,
+    client_token,
+    connections,
+    contexts,
+    failover,
+    http_messages,
+    known_addresses,
+    lanes,
+    retry,
+)
 from tiercast.connection.portable import ownership, runtimes
 
 CONNECT_S = 5.0
-FIRST_CONNECT_S = 1.5
-"""How long a server has to accept a TCP connection before the other servers are tried. It covers one lost packet."""
 ANSWER_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as a JSON string
 IDLE_S = 2.0
-"""How long a connection is kept by default. If a kept connection has died unnoticed, the outcome of the next change is
-unknown, so only a caller that repeats its requests should keep connections longer.
+"""How long a connection may have been idle before a change that is not repeatable. If a kept connection has died
+unnoticed, the outcome of that change is unknown, so only a caller that repeats its requests should allow more.
 """
+REPEATABLE_IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
+_REPEATABLE = re.compile(r"/kv/(put|delete|txn|leases(/\d+/(keepalive|revoke))?)|/cfg/(apply|rollback)")
+"""The changes that are safe to repeat with their idempotency key. A second lease is never used, and expires."""
+_READS = frozenset(f"{api_client.CFG}/{name}" for name in ("validate", "plan", "diff"))
+_LONG_POLL = re.compile(r"[?&]wait=(?!0s)")
+_PROBE = api_client.Ask(path="/livez")
 
 
 class HttpsClient:
@@ -53,7 +70,8 @@ class HttpsClient:
         that many seconds, as it is after a power failure.
         """
         self._silent_s = silent_s
-        self._pool = connections.Pool(idle_s)
+        self._idle_s, self._pool = idle_s, connections.Pool()
+        self.liveness = failover.Liveness()
         self._clock, self._sleep = clock, sleep
         self._environment = environment
         self.addresses = known_addresses.KnownAddresses(context, clock)
@@ -98,31 +116,7 @@ class HttpsClient:
             raise errors.UnreachableError(f"no answer from {self.place}: timed out") from None
 
     async def _send_to_any(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
-        fallbacks: list[api_client.Answer | api_client.ProblemError] = []
-        attempts = self._new_attempts(ask)
-        while connection := await self._next_connection(runtime, ask, attempts):
-            try:
-                answer = await self._read_response(runtime, connection, ask)
-            except api_client.ProblemError as problem:
-                self._record_response(connection, has_coordinator=problem.problem.code not in _WITHOUT_COORDINATOR)
-                if problem.problem.code not in _ELSEWHERE:
-                    raise
-                fallbacks.append(problem)
-            except OSError as error:
-                self._deprioritise(connection)
-                if ask.method != "GET":
-                    raise _unknown_outcome(ask, connection.url, error) from error
-                attempts.record_failure(connection, error)
-            else:
-                self._record_response(connection, has_coordinator=not answer.as_of)
-                if not answer.as_of:
-                    return answer
-                fallbacks.insert(0, answer)
-        if not fallbacks:
-            raise attempts.error()
-        if isinstance(fallbacks[0], api_client.ProblemError):
-            raise fallbacks[0]
-        return fallbacks[0]
+        return (await self._new_request(runtime, ask).run()).answer
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
         """Yield the lines of a streaming response from the first server that can reach a coordinator. If no data
@@ -138,24 +132,14 @@ class HttpsClient:
 
     def _follow_any(self, ask: api_client.Ask) -> Iterator[bytes]:
         self._pool.close()  # a stream is not repeated, so it gets a new connection
-        attempts, rejection = self._new_attempts(ask), None
-        while connection := runtimes.run(self._next_connection(runtimes.BLOCKING, ask, attempts)):
-            try:
-                runtimes.run(connection.send(runtimes.BLOCKING, self._request(connection, ask), ask.timeout_s))
-                yield from _lines(connection, ask.timeout_s)
-            except api_client.ProblemError as problem:
-                if problem.problem.code not in _ELSEWHERE:
-                    raise
-                self.addresses.record_failure(connection.server)
-                rejection = rejection or problem
-            except OSError as error:
-                self.addresses.record_failure(connection.server)
-                raise errors.UnreachableError(f"{connection.url}: {connection.explain(error)}") from error
-            else:
-                return
-            finally:
-                connection.close()
-        raise rejection or attempts.error()
+        _, connection, response = runtimes.run(self._new_request(runtimes.BLOCKING, ask, is_stream=True).run())
+        try:
+            yield from _lines(connection, response, ask.timeout_s)
+        except OSError as error:
+            self.addresses.record_failure(connection.server)
+            raise errors.UnreachableError(f"{connection.url}: {connection.explain(error)}") from error
+        finally:
+            connection.close()
 
     def close(self) -> None:
         """Close the idle connections. A later request opens a new one."""
@@ -164,76 +148,54 @@ class HttpsClient:
     def copy(self) -> "HttpsClient":
         """Return a client that shares the addresses and has its own connections."""
         other = copy.copy(self)
-        other._pool = connections.Pool(IDLE_S)  # noqa: SLF001 of the same class
+        other._pool = connections.Pool()  # noqa: SLF001 of the same class
         return other
 
-    def _record_response(self, connection: connections.Connection, *, has_coordinator: bool) -> None:
-        if has_coordinator:
-            self.addresses.record_success(connection.server)
-        else:
-            self.addresses.record_failure(connection.server)
-
-    def _deprioritise(self, connection: connections.Connection) -> None:
-        """Move a server that failed to the end of the list, so that later requests do not wait for it. The idle
-        connections may have failed for the same reason, and are closed.
-        """
-        self.addresses.record_failure(connection.server)
-        self._pool.close()
-
-    def _new_attempts(self, ask: api_client.Ask) -> "_Attempts":
+    def _new_request(self, runtime: runtimes.Runtime, ask: api_client.Ask, *, is_stream: bool = False) -> "_Request":
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s, ask.limit_s) if ask.patient else 0.0
-        servers = self.addresses.in_order()
-        first = ask.skip % len(servers)
-        return _Attempts(servers[first:] + servers[:first], retry.RetryBudget(self._clock, self._sleep, for_s))
+        return _Request(self, runtime, ask, retry.RetryBudget(self._clock, self._sleep, for_s), is_stream=is_stream)
 
-    async def _next_connection(
-        self, runtime: runtimes.Runtime, ask: api_client.Ask, attempts: "_Attempts"
-    ) -> connections.Connection | None:
-        """Return an open connection to the next reachable server, or None if no server is left."""
-        while server := attempts.next_server():
-            connection = self._pool.acquire(server)
-            if connection is None:
-                connection = connections.Connection(server, self.tls, self._environment)
-                timeout_s = min(CONNECT_S, ask.timeout_s)
-                is_hurried = attempts.is_hurried(server) and connection.proxy is None and timeout_s > FIRST_CONNECT_S
-                connection.accept_s = FIRST_CONNECT_S if is_hurried else None
-                try:
-                    await connection.open(runtime, timeout_s, self._silent_s)
-                except OSError as error:
-                    # A learned address can belong to somebody else in the client's network.
-                    if isinstance(error, ssl.SSLCertVerificationError) and self.addresses.is_own(server):
-                        raise _identity_error(connection, error) from error
-                    self.addresses.record_failure(server)
-                    attempts.record_failure(connection, error)
-                    if is_hurried and isinstance(error, TimeoutError) and not connection.was_accepted:
-                        attempts.postpone(server)
-                    continue
-            attempts.has_connected = True
-            return connection
-        return None
+    def take_connection(self, server: connections.Server, *, is_repeatable: bool) -> connections.Connection:
+        """Return an idle connection, or one that the caller must open."""
+        idle = self._pool.acquire(server, REPEATABLE_IDLE_S if is_repeatable else self._idle_s)
+        return idle or connections.Connection(server, self.tls, self._environment)
 
-    def _request(self, connection: connections.Connection, ask: api_client.Ask) -> bytes:
+    async def open(self, runtime: runtimes.Runtime, connection: connections.Connection, timeout_s: float) -> None:
+        """Open a connection from `take_connection`, unless it is open."""
+        if connection.idle_since is None:
+            await connection.open(runtime, min(CONNECT_S, timeout_s), self._silent_s)
+            self.liveness.contact_at[connection.server] = time.monotonic()
+
+    async def exchange(
+        self, runtime: runtimes.Runtime, connection: connections.Connection, ask: api_client.Ask, *, is_stream: bool
+    ) -> http_messages.Response:
+        """Send a request and return its response. Of a stream, only the head is read, and the caller must close the
+        connection.
+        """
         host = connection.target if connection.target.isascii() else connection.target.encode("idna").decode()
         headers = {"Host": host, "Accept": api_client.JSON, "User-Agent": "tiercast", **ask.headers}
-        if self.token.text:
+        if self.token.text and ask is not _PROBE:
             headers["Authorization"] = f"Bearer {self.token.text}"
-        return http_messages.request(ask.method, ask.path, headers, ask.body)
-
-    async def _read_response(
-        self, runtime: runtimes.Runtime, connection: connections.Connection, ask: api_client.Ask
-    ) -> api_client.Answer:
-        response = http_messages.Response()
+        response, is_streaming = http_messages.Response(), False
         try:
-            await connection.send(runtime, self._request(connection, ask), ask.timeout_s)
-            while not response.is_complete:
+            await connection.send(
+                runtime, http_messages.request(ask.method, ask.path, headers, ask.body), ask.timeout_s
+            )
+            while not (response.is_complete or is_streaming):
                 response.feed(await connection.receive(runtime, ask.timeout_s))
+                self.liveness.contact_at[connection.server] = time.monotonic()
                 _check_size(response, ANSWER_BYTES)
+                is_streaming = is_stream and 0 < response.status < 400
         finally:
             # Closing the connection of an interrupted request also ends a long poll at the server.
-            if response.keeps_connection:
+            if response.keeps_connection and not is_stream:
                 self._pool.release(connection)
-            else:
+            elif not is_streaming:
                 connection.close()
+        return response
+
+    def to_answer(self, connection: connections.Connection, response: http_messages.Response) -> api_client.Answer:
+        """Convert a response, and learn the addresses in its headers. Raises the response's error."""
         _reject_error_page(response)
         headers = response.headers
         as_of = headers.get(api_client.AS_OF.lower(), "")
@@ -285,66 +247,171 @@ def _reject_error_page(response: http_messages.Response) -> None:
             ) from None
 
 
-def _lines(connection: connections.Connection, timeout_s: float) -> Iterator[bytes]:
-    response = http_messages.Response()
-    while not response.is_complete:
-        searched = len(response.body)
-        response.feed(runtimes.run(connection.receive(runtimes.BLOCKING, timeout_s)))
-        if response.status < 400 and (end := response.body.rfind(b"\n", searched) + 1):
+def _lines(connection: connections.Connection, response: http_messages.Response, timeout_s: float) -> Iterator[bytes]:
+    searched = 0
+    while True:
+        if end := response.body.rfind(b"\n", searched) + 1:
             yield from bytes(response.body[: end - 1]).split(b"\n")
             del response.body[:end]
         _check_size(response, ANSWER_BYTES)
-    _reject_error_page(response)
-    api_client.answered(response.status, bytes(response.body))
+        if response.is_complete:
+            break
+        searched = len(response.body)
+        response.feed(runtimes.run(connection.receive(runtimes.BLOCKING, timeout_s)))
     if response.body:
         yield bytes(response.body)
 
 
 _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
 """Errors of a server that did nothing because it cannot reach a coordinator. Another server may succeed."""
-_WITHOUT_COORDINATOR = _ELSEWHERE | {"lost", "unknown_outcome"}
-"""The further errors come from a server that has lost its coordinator, which may have received the request."""
+_LOST = frozenset({"lost", "unknown_outcome"})
+"""Errors of a server that has lost its coordinator, which may have received the request."""
+_LASTING = (TimeoutError, connections.ProxyErrorPageError)
+"""The failures that a new connection to the same server would not avoid."""
 
 
-class _Attempts:
-    """Chooses the next server for one request, and collects the reason why each server failed to respond."""
+class _Result(NamedTuple):
+    answer: api_client.Answer
+    connection: connections.Connection
+    response: http_messages.Response
 
-    def __init__(self, servers: list[connections.Server], patience: retry.RetryBudget) -> None:
-        self.patience = patience
-        self.has_connected = False
-        self._untried = servers
+
+class _Request:
+    """Carries out the attempts of one request, and collects the reason why each server has failed."""
+
+    def __init__(
+        self,
+        client: HttpsClient,
+        runtime: runtimes.Runtime,
+        ask: api_client.Ask,
+        patience: retry.RetryBudget,
+        *,
+        is_stream: bool,
+    ) -> None:
+        self._client, self._ask, self._patience, self._is_stream = client, ask, patience, is_stream
+        self._is_read = ask.method == "GET" or ask.path in _READS
+        self._is_repeatable = self._is_read or (
+            "Idempotency-Key" in ask.headers and bool(_REPEATABLE.fullmatch(ask.path, len(api_client.ADMIN)))
+        )
+        servers = client.addresses.in_order()
+        first = ask.skip % len(servers)
+        self._attempts = failover.Attempts(
+            servers[first:] + servers[:first],
+            client.liveness,
+            is_repeatable=self._is_repeatable,
+            is_long_poll=bool(_LONG_POLL.search(ask.path)),
+        )
+        self._lanes = lanes.Lanes[_Result](runtime)
+        self._copies = 0
+        self._has_connected = self._was_lost = self._unknown_host = self._proxied = False
         self._restarting: list[connections.Server] = []
-        self._slow: set[connections.Server] = set()
         self._reasons: dict[str, str] = {}
-        self._unknown_host = self._proxied = False
+        self._cached: _Result | None = None
+        self._rejection: errors.TiercastError | None = None
+        self._unknown: errors.TiercastError | None = None
+        """The error of an attempt that may have made the change. It outranks the errors of all other attempts."""
 
-    def next_server(self) -> connections.Server | None:
-        if not self._untried and self._restarting and not self.has_connected and self.patience.wait_for_retry():
-            self._untried, self._restarting = self._restarting, []
-        return self._untried.pop(0) if self._untried else None
+    async def run(self) -> _Result:
+        attempts, result = self._attempts, None
+        try:
+            while result is None:
+                if step := attempts.next_step(time.monotonic()):
+                    result = await self._lanes.run((self._probe if step.is_probe else self._attempt)(step.server))
+                elif attempts.is_pending:
+                    result = await self._lanes.advance(attempts.deadline)
+                elif self._restarting and not self._has_connected and self._patience.wait_for_retry():
+                    attempts.repeat(list(dict.fromkeys(self._restarting)))
+                    self._restarting.clear()
+                elif (result := self._cached) is None:
+                    raise self._unknown or self._rejection or self._unreachable_error()
+            return result
+        finally:
+            self._lanes.close()
+            for server in attempts.list_silent(time.monotonic()):
+                self._client.addresses.record_failure(server)
 
-    def is_hurried(self, server: connections.Server) -> bool:
-        """Return whether to give up early on a connection to this server, because other servers are waiting."""
-        return bool(self._untried or self._slow) and server not in self._slow
+    async def _probe(self, server: connections.Server) -> None:
+        """Give a server the chance to show that it is alive. Any response will do."""
+        with contextlib.suppress(OSError, errors.ProtocolError):
+            connection = self._client.take_connection(server, is_repeatable=True)
+            await self._client.open(self._lanes, connection, CONNECT_S)
+            await self._client.exchange(self._lanes, connection, _PROBE, is_stream=False)
 
-    def postpone(self, server: connections.Server) -> None:
-        """Try a server again after the others, with the whole timeout."""
-        self._slow.add(server)
-        self._untried.append(server)
+    async def _attempt(self, server: connections.Server) -> _Result | None:
+        client, connection = self._client, self._client.take_connection(server, is_repeatable=self._is_repeatable)
+        try:
+            await client.open(self._lanes, connection, self._ask.timeout_s)
+        except OSError as error:
+            # A learned address can belong to somebody else in the client's network.
+            if isinstance(error, ssl.SSLCertVerificationError) and client.addresses.is_own(server) and not self._copies:
+                raise _identity_error(connection, error) from error
+            self._record_failure(connection, error)
+            return None
+        if not self._attempts.on_opened(server, connection.round_trip_s, time.monotonic()):
+            connection.close()
+            return None
+        self._copies, self._has_connected, was_kept = self._copies + 1, True, connection.idle_since is not None
+        try:
+            response = await client.exchange(self._lanes, connection, self._ask, is_stream=self._is_stream)
+            answer = client.to_answer(connection, response)
+        except api_client.ProblemError as problem:
+            self._handle_rejection(server, problem)
+            return None
+        except OSError as error:
+            self._handle_missing_response(connection, error, was_kept=was_kept)
+            return None
+        if self._copies > 1:
+            answer = msgspec.structs.replace(answer, is_repeated=True)
+        self._attempts.on_ended(server, time.monotonic(), may_recover=True)
+        if answer.as_of and not self._is_stream:
+            client.addresses.record_failure(server)
+            self._cached = _Result(answer, connection, response)
+            return None
+        client.addresses.record_success(server)
+        return _Result(answer, connection, response)
 
-    def record_failure(self, connection: connections.Connection, error: OSError) -> None:
+    def _handle_rejection(self, server: connections.Server, error: api_client.ProblemError) -> None:
+        code, addresses = error.problem.code, self._client.addresses
+        self._attempts.on_ended(server, time.monotonic(), may_recover=True)
+        (addresses.record_failure if code in _ELSEWHERE or code in _LOST else addresses.record_success)(server)
+        if code in _ELSEWHERE:
+            self._rejection = self._rejection or error
+            return
+        self._rejection = error
+        if code not in errors.TEMPORARY and self._is_read:
+            raise error
+        if (code in _LOST or code == errors.TimedOutError.code) and not self._is_read:
+            self._unknown = error
+        if code in _LOST and self._is_repeatable and not self._was_lost:
+            self._was_lost = True
+            self._attempts.repeat([server])  # a web role gives up its requests when it finds a new coordinator
+        elif not self._attempts.is_sent or code not in errors.TEMPORARY:
+            self._attempts.stop()
+
+    def _handle_missing_response(self, connection: connections.Connection, error: OSError, *, was_kept: bool) -> None:
+        self._client.close()  # the idle connections may have failed for the same reason
+        self._record_failure(connection, error)
+        if not self._is_read:
+            self._unknown = _unknown_outcome(self._ask, connection.url, error)
+        if not self._is_repeatable or (isinstance(error, TimeoutError) and not (self._is_read or self._copies > 1)):
+            self._attempts.stop()
+        elif was_kept and not isinstance(error, _LASTING) and (self._is_read or self._ask.patient):
+            # The server closed a kept connection just now, so a new connection may well work.
+            self._attempts.repeat([connection.server])
+            self._has_connected = False
+
+    def _record_failure(self, connection: connections.Connection, error: OSError) -> None:
         """Record why a connection failed. If the same server fails again, the newer reason replaces the older one."""
+        self._client.addresses.record_failure(connection.server)
         self._reasons[connection.url] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
-        if connection.idle_since is not None and not isinstance(error, (TimeoutError, connections.ProxyErrorPageError)):
-            # The server closed a kept connection just now, so a new connection may well work.
-            self._untried.insert(0, connection.server)
-            self.has_connected = False
-        elif isinstance(error, retry.PASSING):
+        may_recover = isinstance(error, (*retry.PASSING, connections.ProxyErrorPageError))
+        self._attempts.on_ended(connection.server, time.monotonic(), may_recover=may_recover)
+        if isinstance(error, retry.PASSING):
             self._restarting.append(connection.server)
 
-    def error(self) -> errors.UnreachableError:
+    def _unreachable_error(self) -> errors.UnreachableError:
         text = "; ".join(f"{place}: {reason}" for place, reason in self._reasons.items())
         if self._proxied:
             hint = "check the proxy and the server; to connect without the proxy, add the server's address to NO_PROXY"
@@ -358,7 +425,7 @@ class _Attempts:
                 "check that the server is running; it needs a few seconds to start. "
                 "If its address has changed, run `tiercast context servers URL...`"
             )
-        return errors.UnreachableError(f"no answer from {text}{self.patience.duration_suffix()}", hint=hint)
+        return errors.UnreachableError(f"no answer from {text}{self._patience.duration_suffix()}", hint=hint)
 
 
 def _identity_error(connection: connections.Connection, error: ssl.SSLCertVerificationError) -> errors.IdentityError:

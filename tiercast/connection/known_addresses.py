@@ -3,7 +3,7 @@
 - The user's own addresses come first, and are never removed.
 - The learned addresses are those that a verified web role announced last. If the addresses come from a context, they
   are kept in the `address_cache`. A client never writes the contexts file.
-- An address that has failed is tried last.
+- An address that has failed is tried last, and a learned one that has never worked comes after all others.
 """
 
 import contextlib
@@ -111,6 +111,7 @@ class KnownAddresses:
         self._own = list(dict.fromkeys(map(parse, context.own_servers)))
         self._learned = self._without_own(context.learned_servers)
         self._failed_at: dict[Server, float] = {}
+        self._worked: set[Server] = set()
         self.announced = ""
         """The last announcement of a web role."""
         self.unsaved_reason = ""
@@ -125,7 +126,8 @@ class KnownAddresses:
         failed_at = self._failed_at.copy()
         if all(server in failed_at for server in (*self._own, *self._learned)):
             self._reload()
-        servers = sorted((*self._own, *self._learned), key=lambda server: failed_at.get(server, -math.inf))
+        useless = failed_at.keys() - self._worked - set(self._own)
+        servers = sorted((*self._own, *self._learned), key=lambda one: (one in useless, failed_at.get(one, -math.inf)))
         if servers[0] in self._own:
             return servers
         due = [one for one in self._own if failed_at.get(one, -math.inf) + RETURN_S < self._clock.monotonic()]
@@ -139,6 +141,7 @@ class KnownAddresses:
 
     def record_success(self, server: Server) -> None:
         self._failed_at.pop(server, None)
+        self._worked.add(server)
 
     def follow_move(self, url: str) -> None:
         """Add the address to which a web role has moved. Raises `UsageError` if the address is invalid."""

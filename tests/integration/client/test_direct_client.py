@@ -5,6 +5,7 @@ import concurrent.futures
 import contextlib
 import gc
 import itertools
+import math
 import signal
 import socket
 import subprocess
@@ -27,6 +28,7 @@ from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, direct_loop, direct_requests, errors, watches
 from tiercast.api import frames, kv
 from tiercast.common import limits
+from tiercast.connection import failover
 from tiercast.connection.portable import runtimes
 
 pytestmark = pytest.mark.integration
@@ -186,6 +188,26 @@ def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, mon
         session.data_received = lambda _data: None
     client.put("a", "1")
     assert "kv.txn" in system.https_verbs
+
+
+@pytest.mark.parametrize("is_blocking", [False, True], ids=["asyncio", "blocking"])
+def test_a_silent_coordinator_keeps_its_call_until_another_one_is_active(system, monkeypatch, is_blocking):
+    monkeypatch.setattr(direct, "CALL_WAIT_S", WITHIN_S)
+    monkeypatch.setattr(failover, "LATE_S", 0.01)
+    monkeypatch.setattr(direct_connection, "PING_S", 600)
+    client = system.client(path="any", retry=0)
+    get = client.get if is_blocking else lambda key: asyncio.run(aio.Client(client).get(key))
+    get("a")
+    (session,), (slot,) = system.direct.sessions, client._api.channel._slots.values()
+    session.data_received, slot.connection._search_at = lambda _data: None, 0.0
+    with concurrent.futures.ThreadPoolExecutor(1) as threads:
+        call = threads.submit(get, "a")
+        conditions.until(lambda: slot.connection.is_silent and 0 < slot.connection._search_at < math.inf)
+        assert not call.done()
+        system.service.list_endpoints = lambda: (kv.Endpoint(host=direct_world.HOST, port=1),)
+        slot.connection._search_at = 0.0
+        assert call.result(WITHIN_S) is None
+    assert "kv.get" in system.https_verbs
 
 
 @pytest.mark.parametrize("timeout_s", [0.05, 0.3], ids=["timer at once", "late timer"])

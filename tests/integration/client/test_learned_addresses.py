@@ -1,5 +1,6 @@
 """Clients learn the addresses of the web roles. The web roles are real, and answer from a table."""
 
+import asyncio
 import concurrent.futures
 import contextlib
 import functools
@@ -7,6 +8,7 @@ import json
 import os
 
 import anyio.to_thread
+import msgspec
 import pytest
 
 from coordinator.api import openapi
@@ -14,10 +16,10 @@ from coordinator.api.http import server
 from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.support import conditions, fake_mic, terminal
-from tiercast import direct, errors
+from tiercast import aio, direct, errors
 from tiercast.api import base
 from tiercast.common import clock
-from tiercast.connection import address_cache, api_client, contexts, https, known_addresses, selection
+from tiercast.connection import address_cache, api_client, contexts, failover, https, known_addresses, selection
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -334,3 +336,71 @@ async def test_a_new_ca_keeps_the_cached_addresses_and_new_own_addresses_drop_th
 def test_a_moved_api_comes_first_only_before_the_address_of_a_web_role(first, expected):
     moved = known_addresses.with_moved(contexts.Context(f"https://{first}"), "https://new", "https://old:8443")
     assert moved.servers == tuple(f"https://{host}" for host in expected)
+
+
+class Line:
+    """Forwards connections to a web role, and can freeze like its process."""
+
+    async def start(self, cluster, web):
+        self.is_frozen, self._port, self._writers = False, int(web.url.rpartition(":")[2]), []
+        listener = await asyncio.start_server(self._forward, "127.0.0.1", 0)
+        self.url = f"https://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        cluster._stack.callback(lambda: [one.close() for one in (listener, *self._writers)])
+        return self
+
+    async def _forward(self, reader, writer):
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
+        self._writers += [writer, far_writer]
+        await asyncio.gather(self._copy(reader, far_writer), self._copy(far_reader, writer), return_exceptions=True)
+
+    async def _copy(self, reader, writer):
+        with contextlib.closing(writer):
+            while data := await reader.read(65536):
+                writer.write(b"" if self.is_frozen else data)
+
+
+PUT = api_client.post(f"{api_client.ADMIN}/kv/put", b'{"key": "a", "value": "b"}', "key")
+
+
+@pytest.mark.parametrize("is_connected", [False, True], ids=["new connection", "kept connection"])
+@pytest.mark.parametrize("ask", [WHOAMI, PUT], ids=["read", "put"])
+@pytest.mark.parametrize("is_blocking", [False, True], ids=["asyncio", "blocking"])
+async def test_a_frozen_web_role_is_passed_over_without_a_timeout(three, monkeypatch, is_connected, ask, is_blocking):
+    cluster, a, b, _ = three
+    line, cluster.announced = await Line().start(cluster, a), []
+    cluster.set_context(line, b)
+    monkeypatch.setattr(https, "CONNECT_S", 600)
+    ask = msgspec.structs.replace(ask, timeout_s=600)
+    with contextlib.closing(cluster.client()) as client:
+        if is_connected:
+            monkeypatch.setattr(failover, "LATE_S", 600)
+            await client.send(aio._ASYNCIO, WHOAMI)
+        monkeypatch.setattr(failover, "LATE_S", 0.05)
+        line.is_frozen = True
+        answer = await (anyio.to_thread.run_sync(client.call, ask) if is_blocking else client.send(aio._ASYNCIO, ask))
+    assert (answer.place, answer.is_repeated, len(b.mic.calls)) == (b.url, is_connected, 1)
+    assert client.addresses.in_order()[0] == known_addresses.parse(b.url)
+
+
+async def test_an_own_address_that_returns_is_used_while_a_learned_one_is_silent(three, monkeypatch):
+    cluster, a, b, _ = three
+    line = await Line().start(cluster, b)
+    cluster.announced, line.is_frozen = [a, line], True
+    monkeypatch.setattr(https, "CONNECT_S", 600)
+    monkeypatch.setattr(failover, "LATE_S", 0.05)
+    client = cluster.client()
+    await responder(client)
+    a.lose_coordinator()
+    call = asyncio.ensure_future(responder(client, PUT))
+    await conditions.eventually(lambda: len(a.mic.calls) > 2)
+    a.mic.answers = dict(fake_mic.GOOD)
+    assert await call == a.url
+
+
+async def test_a_put_that_a_web_role_has_lost_is_repeated_once_with_its_key(three):
+    cluster, a, _, _ = three
+    a.mic.answers[base.Verb.KV_PUT] = ("lost", b"")
+    with pytest.raises(api_client.ProblemError) as raised:
+        await responder(cluster.client(), PUT)
+    assert raised.value.problem.code == "unknown_outcome"
+    assert [call.request_id for _, call in a.mic.calls] == ["key", "key"]
