@@ -64,7 +64,11 @@ KV = {
     "Write outage when the leader is paused for 3 s": ("leader paused for 3 s", "writes_stopped_s"),
 }
 """The end of the case and the name of the figure for each row."""
-PYTHON_FAULTS = ("killed", "frozen", "unplugged")
+PYTHON = "tiercast Python client"
+KV_PYTHON = {
+    f"Write outage of the Python client after the leader is {fault}": (f"leader {fault}", "writes_stopped_s")
+    for fault in ("killed", "frozen", "unplugged")
+}
 
 
 class UnusableError(errors.TiercastError):
@@ -225,9 +229,7 @@ def _value(figures: Iterable[measures.Measure], system: str, ending: str, figure
 def _kv(folder: Folder) -> str:
     figures = measures.medians(folder.figures("kv"))
     wanted, rows = [("tiercast etcd listener", title, key) for title, key in KV.items()], []
-    for fault in PYTHON_FAULTS:
-        if _find(figures, "tiercast Python client", *(key := (f"leader {fault}", "writes_stopped_s"))):
-            wanted.append(("tiercast Python client", f"Write outage of the Python client, leader {fault}", key))
+    wanted += [(PYTHON, title, key) for title, key in KV_PYTHON.items() if _find(figures, PYTHON, *key)]
     for client, title, key in wanted:
         systems = client, "etcd"
         ours, theirs = (_find(figures, system, *key) for system in systems)
