@@ -103,7 +103,11 @@ KEYS = {
     "Secret": {**_all(STEP, "from generate environment"), "pin": UNUSED},
     "Voters": {"exclude": STEP, "only": UNUSED},
     "IcParams": {**_all(STEP, "etcd_port etcd_tokens etcd_scopes"), "port": UNUSED},
-    "MicParams": {"etcd_certificates": STEP, **_all(UNUSED, "port etcd_port")},
+    "MicParams": {
+        "etcd_certificates": STEP,
+        **_all(UNUSED, "port etcd_port"),
+        **_all(NOT_SIMULATED, "etcd_plain_port certificate certificate_key"),
+    },
     "Names": {"server": STEP, "role": UNUSED},
     "General": {"master_domain": STEP},
     "Domain": {"fqdn": STEP, "description": UNUSED},

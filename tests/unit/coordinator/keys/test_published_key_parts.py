@@ -141,6 +141,26 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
     assert (responses[-1].canceled, responses[-1].compact_revision) == (True, 2)
 
 
+@pytest.mark.anyio
+async def test_a_stream_at_a_relay_takes_as_many_watches_as_an_account(tmp_path):
+    copy, responses = replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True), []
+    copy.offer(history_of("a")[2])
+    await copy.store()
+
+    async def requests():
+        for number in range(limits.KV_WATCHES + 1):
+            yield rpc_pb2.WatchRequest(create_request={"key": b"flags/%d" % number})
+        scope.cancel()
+
+    async def write(response):
+        responses.append(response)
+
+    with anyio.CancelScope() as scope:
+        await replica_reads.WatchStream(replica_reads.ReplicaReader(copy, 1, 1), write).serve(requests())
+    assert [response.canceled for response in responses] == [False] * limits.KV_WATCHES + [True]
+    assert responses[-1].cancel_reason == "tiercast: too many watches on one stream (limit 12000)"
+
+
 def history_of(steps):
     """Return the snapshot at each revision, for a list of keys that are created or, if they exist, deleted."""
     store, live = Store(0), set()
