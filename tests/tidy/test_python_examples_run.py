@@ -7,6 +7,7 @@ TESTS = {
     "how-to/develop.md": "keys/test_dev.py",
     "how-to/role-type.md": "programs/test_roles_page.py",
     "how-to/service-discovery.md": "programs/test_services.py",
+    "how-to/settings.md": "keys/test_settings_guide.py",
     "reference/etcd.md": "etcd_port/test_etcd_api_programs.py",
     "reference/python-client.md": "keys/test_published_keys.py",
 }

@@ -166,7 +166,7 @@ def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
 
     def record(*values):
         printed.append(values)
-        if values[0] in ("put", "limits", "sending"):  # the watches are endless
+        if values[0] in ("put", "sending"):  # the watches are endless
             raise KeyboardInterrupt
 
     names = {"print": record}
@@ -177,7 +177,6 @@ def test_the_examples_of_the_guide_run(world, tmp_path, monkeypatch):
     assert printed == [
         ("Welcome",),
         ("put", "/kv/shop/limits/basket", "50"),
-        ("limits", 50, False),
         ("sending", "receipt 1042"),
         ("10.2.0.21:9000",),
         (["10.2.0.21:8000"],),
