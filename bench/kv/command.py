@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from bench import machine, measures, showing
-from bench.kv import fan_out, load, local, python_client, render, systems
+from bench.kv import fan_out, importing, load, local, python_client, render, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator.cli.output import printing
@@ -84,6 +84,13 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     help="Measure the restart of one member with this many keys instead, and compare it with etcd.",
 )
 @click.option(
+    "--import",
+    "import_keys",
+    type=click.IntRange(1, 30_000),
+    metavar="KEYS",
+    help="Measure `kv import` of this many keys instead, and of ten times as many.",
+)
+@click.option(
     "--servers",
     type=click.IntRange(1, 5_000),
     default=1_000,
@@ -125,7 +132,7 @@ def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
-    restart_keys: int | None = None,
+    restart_keys: int | None = None, import_keys: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -137,6 +144,8 @@ def kv(  # noqa: PLR0913 one for each option
             result = runner.run(_published(servers, sites, changes))
         elif renders:
             result = runner.run(render.measure(changes))
+        elif import_keys:
+            result = runner.run(importing.measure(import_keys))
         elif restart_keys:
             result = runner.run(_restarts(restart_keys))
         else:

@@ -199,6 +199,11 @@ class Session:
         self._stderr.flush()
         self._line = len(line)
 
+    def transient(self, text: str) -> None:
+        """Print a progress message only if stderr is a terminal."""
+        if self._stderr.isatty():
+            self.progress(text)
+
     def _clear_progress_line(self) -> None:
         if self._line:
             self._stderr.write("\r" + " " * self._line + "\r")

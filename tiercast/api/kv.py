@@ -248,6 +248,10 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """The entries of all histories. They are not a part of `keys`, but count against `quota_keys` too."""
     history_bytes: int = 0
     """The part of `size_bytes` that the histories use."""
+    schema_prefixes: tuple[str, ...] = ()
+    """The prefixes of `keys.schemas`."""
+    txn_conditions: int = limits.KV_TXN_OPERATIONS // 2
+    """How many conditional writes fit into one transaction."""
 
 
 class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -293,6 +297,8 @@ class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """The folder, with its final slash."""
     values: dict[str, str] = {}
     """The text of every key that the folder would have, by its name relative to the folder."""
+    partial: bool = False
+    """Whether the folder may have further keys, so that the rules across keys do not apply."""
 
 
 class SchemaProblem(msgspec.Struct, frozen=True, kw_only=True):

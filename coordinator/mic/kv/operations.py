@@ -325,6 +325,8 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
         history_prefixes=tuple(prefix.decode() for prefix in space.history.prefixes),
         history_entries=space.history.index.entries,
         history_bytes=space.history.index.size_bytes,
+        schema_prefixes=tuple(prefix.decode() for prefix in space.schemas.prefixes),
+        txn_conditions=limits.KV_TXN_CONDITIONS,
     )
 
 

@@ -23,7 +23,7 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
     schemas = access.space.schemas
     values = {key_access.full_prefix(prefix + name.encode()): text.encode() for name, text in request.values.items()}
     problems = await schema_problems.find(schemas, ((key, value, 0) for key, value in values.items()))
-    for own in () if problems else schemas.prefixes:
+    for own in () if problems or request.partial else schemas.prefixes:
         folder = max(own, prefix, key=len)
         inside = {key: value for key, value in values.items() if key.startswith(own)}
         if inside or prefix.startswith(own):

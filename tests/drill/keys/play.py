@@ -11,7 +11,7 @@ import random
 import re
 import time
 
-from tests.drill.keys import balancers, checks, faults, schemas, settings_readers
+from tests.drill.keys import balancers, checks, faults, rewinds, schemas, settings_readers
 from tests.drill.keys import system as systems
 from tests.support import conditions, outage_system
 from tiercast.api import kv
@@ -122,13 +122,14 @@ class Drill:
                 self._say(name)
                 stamp = f"fault{len(self.outages)}"
                 self.system.write_document(stamp)
+                folder = rewinds.apply(self.system, stamp) if self.system.has_schemas else None
                 self.outages.append([name, time.monotonic(), float("inf")])
                 faults.FAULTS[name](self.system, rng)
                 self._wait_for_recovery(stamp)
                 self.outages[-1][2] = time.monotonic()
                 self.counts["faults"] += 1
                 if self.system.has_schemas:
-                    self.violations += schemas.write_typo(self.system)
+                    self.violations += schemas.write_typo(self.system) + rewinds.rewind(self.system, folder)
 
     def _count_processes(self):
         pids = {(role.rstrip("0123"), server): pid for (role, server), pid in self.system.find_processes().items()}

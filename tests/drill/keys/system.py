@@ -28,9 +28,9 @@ class Server(http.server.socketserver.TCPServer):
     allow_reuse_address, request_queue_size = True, 128
 Server((sys.argv[1], {SHOP_PORT}), Handler).serve_forever()
 """
-LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/", "settings/", "live/")
+LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/", "settings/", "live/", "applied/")
 """The workloads overwrite a fixed number of keys under these prefixes, and delete all other keys."""
-RECORDED_PREFIXES = ("settings/", "brief/", "locks/")
+RECORDED_PREFIXES = ("settings/", "applied/", "brief/", "locks/")
 PATIENCE_S = 300.0
 """The deadline of every wait. It only ends a drill that is stuck."""
 

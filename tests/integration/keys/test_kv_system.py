@@ -184,14 +184,23 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
     pair.good("kv", "del", "copy/", "--prefix", "--yes")
 
 
-def test_the_largest_change_of_a_file_is_applied_at_one_revision(pair: Pair) -> None:
-    file = pair.world.root / "settings.json"
-    for value in ("first", "x" * 3000):
-        file.write_text(json.dumps(dict.fromkeys(map(str, range(limits.KV_TXN_CONDITIONS)), value)))
-        revision = json.loads(pair.good("kv", "apply", str(file), "many/", "--yes", "-o", "json"))["revision"]
+def test_the_largest_change_of_a_file_is_applied_and_reverted_at_one_revision(pair: Pair) -> None:
+    file, revisions = pair.world.root / "settings.json", []
+    pair.good("kv", "configure", "many/", "--history", "--yes")
+
+    def write(value: str, *words: str) -> int:
+        revision: int = json.loads(pair.good("kv", *words, "--yes", "-o", "json"))["revision"]
         items = json.loads(pair.good("kv", "get", "many/", "--prefix", "-o", "json"))["items"]
         assert [(item["value"], item["mod_revision"]) for item in items] == [(value, revision)] * 400
-    pair.good("kv", "del", "many/", "--prefix", "--yes")
+        return revision
+
+    for value in ("first", "x" * 3000):
+        file.write_text(json.dumps(dict.fromkeys(map(str, range(limits.KV_TXN_CONDITIONS)), value)))
+        revisions.append(write(value, "apply", str(file), "many/"))
+    write("first", "revert", "many/", "--prefix", "--to", str(revisions[0]))
+    assert json.loads(pair.good("kv", "drop-history", "--yes", "-o", "json"))["entries"] == 1200
+    assert pair.world.run("kv", "revert", "many/", "--prefix", "--to", str(revisions[1]), "--yes").code == 4
+    assert pair.good("kv", "del", "many/", "--prefix", "--yes") == "400\n"
 
 
 def test_the_keys_of_a_real_etcd_are_imported_byte_for_byte(pair: Pair, tmp_path: pathlib.Path) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_changes, kv_file, kv_requests
+from coordinator.cli.commands.keys import kv_changes, kv_checks, kv_file, kv_requests
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
@@ -53,6 +53,9 @@ def apply(source: str, prefix: str, *, prune: bool, **review: Any) -> int:  # no
         changes += [kv_changes.Change(key, others[key], None) for key in unlisted]
     else:
         kv_changes.note_keys(console, unlisted, "the file lacks {}, which only --prune would delete")
+    kept = (key for key, item in stored.items() if not key_names.is_named_after_lease(item.name, item.lease))
+    result = {key: stored[key].data for key in set(kept).difference(change.key for change in changes)} | desired
+    kv_checks.check_folder(console, usage, folder.encode(), dict(sorted(result.items())))
     return kv_changes.review_and_write(console, folder, changes, kv_changes.Review(**review))
 
 

@@ -7,15 +7,17 @@ changed since the user confirmed the import. `kv_dumps` reads the formats of etc
 
 import base64
 import binascii
+import contextlib
+import os
 import pathlib
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, BinaryIO, Final, Literal
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from typing import BinaryIO, Final, Literal
 
 import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_dumps, kv_requests
+from coordinator.cli.commands.keys import kv_checks, kv_dumps, kv_requests
 from coordinator.cli.output import printing
 from coordinator.support import key_lines
 from tiercast import errors
@@ -24,7 +26,6 @@ from tiercast.common import decoding, key_names, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
-AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
 AREA: Final = b"/kv/"  # the prefix of relative keys
@@ -101,12 +102,15 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     for text in (*dump.notes, *(f"warning: {warning}" for warning in dump.warnings)):
         console.message(text)
     code = exits.Exit.INVALID if dump.has_invalid_keys else exits.Exit.OK
-    pairs = _without_server_keys(console, [ImportEntry(key, value) for key, value in dump.values.items()])
-    fresh, changed = _compare_with_store(console, pairs)
-    same = len(pairs) - len(fresh) - len(changed)
+    usage = kv_requests.read_usage(console)
+    pairs = _without_server_keys(console, dump.values, usage)
+    different = _compare_with_store(console, pairs, usage.txn_conditions)
+    kv_checks.check_each(console, usage, {one.key: one.value for one in different})
+    fresh, changed = [one for one in different if not one.found], [one for one in different if one.found]
+    same = len(pairs) - len(different)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
     for one in changed[:NAMED]:
-        console.message(f"  {_name(one.key)}")
+        console.message(f"  {_name(one.key.removeprefix(AREA) if one.key in dump.relative else one.key)}")
     if len(changed) > NAMED:
         console.message(f"  {wording.and_more(len(changed) - NAMED)}")
     if dry_run:
@@ -114,7 +118,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     if changed and not yes and not console.confirmed("overwrite these keys?"):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    _write_all(console, [*fresh, *changed])
+    _write_all(console, [*fresh, *changed], usage.txn_conditions)
     summary = [f"{printing.count(len(fresh) + len(changed), 'key')} written"]
     if skipped := dump.skipped + len(dump.values) - len(pairs):
         summary.append(f"{skipped} skipped")
@@ -137,11 +141,14 @@ def _read_file(path: str) -> kv_dumps.Dump:
 
 def _read(source: BinaryIO) -> kv_dumps.Dump:
     """Parse a file in any of the formats. Raises `UsageError` if the file is invalid."""
-    data = bytearray()
-    while part := source.read(limits.KV_PAGE_BYTES):
+    data, size_bytes = bytearray(source.read(kv_dumps.HEAD_BYTES)), 0
+    kv_dumps.reject_snapshot(data)
+    with contextlib.suppress(OSError):  # a pipe has no size
+        size_bytes = os.fstat(source.fileno()).st_size
+    while max(size_bytes, len(data)) <= FILE_BYTES and (part := source.read(limits.KV_PAGE_BYTES)):
         data += part
-        if len(data) > FILE_BYTES:
-            raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
+    if max(size_bytes, len(data)) > FILE_BYTES:
+        raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
     try:
         text = decoding.document(bytes(data))
     except decoding.NotTextError as error:
@@ -151,19 +158,20 @@ def _read(source: BinaryIO) -> kv_dumps.Dump:
 
 def _parse_lines(text: str) -> kv_dumps.Dump:
     """Parse a file that `tiercast kv export` wrote. Raises `UsageError` with the number of the first invalid line."""
-    pairs_by_key: dict[bytes, ImportEntry] = {}
+    dump = kv_dumps.Dump()
     without_value: list[bytes] = []
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
         pair = _parse_line(line, number)
         key = _absolute_key(pair.key, number)
-        if key in pairs_by_key:
+        if key in dump.values:
             raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
-        pairs_by_key[key] = pair
+        dump.values[key] = pair.value
+        if key != pair.key:
+            dump.relative.add(key)
         if not pair.value and "value" not in msgspec.json.decode(line):
             without_value.append(pair.key)
-    dump = kv_dumps.Dump({pair.key: pair.value for pair in pairs_by_key.values()})
     dump.warn(without_value, "the file gives no value for {}, so the value will be empty")
     return dump
 
@@ -218,90 +226,90 @@ def _name(key: bytes) -> str:
 # --- the system -------------------------------------------------------------------------------------------------------
 
 
-def _batches(pairs: Iterable[ImportEntry]) -> Iterator[tuple[ImportEntry, ...]]:
-    """Yield the keys in batches that each fit into one transaction."""
-    batch: list[ImportEntry] = []
-    size = 0
-    for pair in pairs:
-        pair_bytes = 2 * len(AREA + pair.key) + len(pair.value)
-        if batch and (len(batch) == AT_ONCE or size + pair_bytes > limits.KV_TXN_BYTES):
-            yield tuple(batch)
-            batch, size = [], 0
-        batch.append(pair)
-        size += pair_bytes
-    if batch:
-        yield tuple(batch)
-
-
-def _without_server_keys(console: session.Session, pairs: Sequence[ImportEntry]) -> list[ImportEntry]:
+def _without_server_keys(
+    console: session.Session, values: dict[bytes, bytes], usage: apitypes_kv.Usage
+) -> dict[bytes, bytes]:
     """Leave out the keys that only servers write, and say so. An imported entry would be processed a second time."""
+    if not usage.server_prefixes and not usage.former_outboxes:
+        return values
     from coordinator.config import upward_keys  # noqa: PLC0415 the other commands do not need the document's model
 
-    usage = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
     matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
-    prefixes = [matcher.matching_prefix(pair.key if pair.key.startswith(b"/") else AREA + pair.key) for pair in pairs]
-    if skipped := [prefix for prefix in prefixes if prefix]:
+    if skipped := list(filter(None, map(matcher.matching_prefix, values))):
         listed = wording.listing([upward_keys.format_key(prefix) for prefix in sorted(set(skipped))])
         console.message(f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}")
-    return [pair for pair, prefix in zip(pairs, prefixes, strict=True) if not prefix]
+    return {key: value for key, value in values.items() if not matcher.matching_prefix(key)}
 
 
-def _compare_with_store(
-    console: session.Session, pairs: Sequence[ImportEntry]
-) -> tuple[list[ImportEntry], list[ImportEntry]]:
-    """Compare the keys of an import with the store. Return two lists: the keys that do not exist yet, and the keys
-    whose stored value differs from the file.
+def _compare_with_store(console: session.Session, values: Mapping[bytes, bytes], at_once: int) -> list[ImportEntry]:
+    """Return the keys that do not exist yet or have another value, in the order of the file."""
+    revisions: dict[bytes, int | None] = {}  # None for a key that has the file's value
+    for count, item in enumerate(_read_stored(console, values, at_once)):
+        key = key_requests.key_bytes(item)
+        revisions[key] = None if item.data == values[key] else item.mod_revision
+        if not count % limits.KV_PAGE_KEYS:
+            console.transient(f"comparing {wording.count(len(values), 'key')}: {count:,} found")
+    found = ((key, value, revisions.get(key, 0)) for key, value in values.items())
+    return [ImportEntry(key, value, revision) for key, value, revision in found if revision is not None]
+
+
+def _read_prefix(
+    console: session.Session, values: Mapping[bytes, bytes]
+) -> Generator[apitypes_kv.Item, None, bytes | None]:
+    """Yield the file's keys from a read of their common prefix, which is much quicker than reading each key. Give up if
+    the prefix has many other keys or the token may not read it, and then return the last key that was read.
     """
-    fresh: list[ImportEntry] = []
-    changed: list[ImportEntry] = []
-    for batch in _batches(pairs):
-        gets = [{"op": "get", "key": key_requests.to_base64(one.key)} for one in batch]
-        answer = _txn(console, {"success": gets})
-        for pair, response in zip(batch, answer.responses, strict=True):
-            item = next(iter(response.items), None)
-            if item is None and response.more:  # a response is limited to 4 MiB
-                request = key_requests.get("keys", {"key": key_requests.to_base64(pair.key), "encoding": "base64"})
-                item = next(iter(console.client().call(request).as_(apitypes_kv.Ranged).items), None)
-            if item is None:
-                fresh.append(pair)
-            elif item.data != pair.value:
-                changed.append(msgspec.structs.replace(pair, found=item.mod_revision))
-    return fresh, changed
-
-
-def _write_all(console: session.Session, pairs: Sequence[ImportEntry]) -> None:
-    """Write the keys in batches. If a batch fails, say how many keys are known to be written, and raise its error."""
-    written = 0
-    for batch in _batches(pairs):
-        try:
-            _write(console, batch)
-        except errors.TiercastError:
-            console.message(f"the import stopped after writing {written} of {printing.count(len(pairs), 'key')}")
+    last, room_bytes = b"", limits.KV_PAGE_BYTES + 2 * sum(map(len, values.values()))
+    wanted = {"key": key_requests.to_base64(kv_requests.common_prefix(values)), "prefix": True, "encoding": "base64"}
+    try:
+        for page, _body in key_requests.pages(console.client(), wanted, 2 * len(values)):
+            for item in page.items:
+                if (last := key_requests.key_bytes(item)) in values:
+                    yield item
+                room_bytes -= len(item.value)
+            if not page.more:
+                return None
+            if room_bytes < 0:
+                break
+    except errors.TiercastError as error:
+        if api_client.code_of(error) not in {errors.NotAllowedError.code, errors.ConflictError.code}:
             raise
-        written += len(batch)
+    return last
+
+
+def _read_stored(console: session.Session, values: Mapping[bytes, bytes], at_once: int) -> Iterator[apitypes_kv.Item]:
+    """Yield those of the file's keys that exist."""
+    last = (yield from _read_prefix(console, values)) if len(values) > at_once else b""
+    if last is None:
+        return
+    for batch in kv_requests.batches((key for key in values if key > last), values, at_once):
+        request = {"success": [{"op": "get", "key": key} for key in batch], "encoding": "base64"}
+        responses = kv_requests.post(console, "txn", request).as_(apitypes_kv.Done).responses
+        for key, response in zip(batch, responses, strict=True):
+            if not response.items and response.more:  # a response is limited to 4 MiB
+                ask = key_requests.get("keys", {"key": key_requests.to_base64(key), "encoding": "base64"})
+                yield from console.client().call(ask).as_(apitypes_kv.Ranged).items
+            yield from response.items
+
+
+def _write_all(console: session.Session, pairs: Sequence[ImportEntry], at_once: int) -> None:
+    """Write the keys in batches. If a batch fails, say how many keys are known to be written, and raise its error.
+    Raises `ConflictError` if a key has changed since the import compared it with the file.
+    """
+    written, values = 0, {pair.key: pair.value for pair in pairs}
+    try:
+        for batch in kv_requests.batches(values, values, at_once):
+            console.transient(f"{written:,} of {wording.count(len(pairs), 'key')} written")
+            _write(console, pairs[written : written + len(batch)])
+            written += len(batch)
+    except (errors.TiercastError, KeyboardInterrupt):
+        console.message(f"the import stopped after writing {written} of {printing.count(len(pairs), 'key')}")
+        raise
 
 
 def _write(console: session.Session, batch: Sequence[ImportEntry]) -> None:
-    """Write one batch of imported keys in a transaction. Raises `ConflictError` if one of the keys has changed
-    since the import compared it with the file.
-    """
-    request = {
-        "compare": [{"key": key_requests.to_base64(pair.key), "target": "mod", "number": pair.found} for pair in batch],
-        "success": [
-            {
-                "op": "put",
-                "key": key_requests.to_base64(pair.key),
-                "value": key_requests.to_base64(pair.value),
-            }
-            for pair in batch
-        ],
-    }
-    if not _txn(console, request).succeeded:
+    if not kv_requests.write_if_unchanged(console, [(pair.key, pair.found, pair.value) for pair in batch]).succeeded:
         raise errors.ConflictError(
             "another client changed a key during the import",
             hint="run the import again; keys that were already written are skipped",
         )
-
-
-def _txn(console: session.Session, request: dict[str, Any]) -> apitypes_kv.Done:
-    return kv_requests.post(console, "txn", {**request, "encoding": "base64"}).as_(apitypes_kv.Done)

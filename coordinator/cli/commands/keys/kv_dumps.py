@@ -8,7 +8,7 @@ import collections
 import dataclasses
 import re
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -16,6 +16,8 @@ from tiercast import errors
 from tiercast.common import key_names, limits, redaction, wording
 
 _ETCD, _CONSUL = "etcdctl get --prefix -w json", "consul kv export"
+HEAD_BYTES: Final = 20  # that `reject_snapshot` needs
+_BOLT_MAGIC: Final = (0xED0CDAED).to_bytes(4, "little")  # follows the first page's header in etcd's database
 _ETCD_START: Final = re.compile(r'\s*\{\s*"(header|kvs|count|more)"')
 _CONSUL_START: Final = re.compile(r"\s*\[")
 _CONSUL_LOCK_FLAGS: Final = frozenset({0x2DDCCBC058A50C18, 0xE0F69A2BAA414DE0})
@@ -49,9 +51,8 @@ class _StoreGuard(msgspec.Struct, frozen=True):
 
 class _ConsulKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str
-    flags: int
-    """Required, because only this field tells the entry from a line of Tiercast's format, whose value is plain text."""
-    value: bytes | None
+    flags: int = 0
+    value: bytes | None = None
     namespace: str = ""
     partition: str = ""
 
@@ -61,6 +62,8 @@ class Dump:
     """The keys of a file, and what the user must know about them."""
 
     values: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
+    relative: set[bytes] = dataclasses.field(default_factory=set)
+    """The keys of `values` that a file in Tiercast's format names without `/kv/`."""
     notes: list[str] = dataclasses.field(default_factory=list)
     warnings: list[str] = dataclasses.field(default_factory=list)
     skipped: int = 0
@@ -80,6 +83,16 @@ class Dump:
         self.warn(keys, f"skipped {{}} {reason}")
 
 
+def reject_snapshot(head: bytes | bytearray) -> None:
+    """Raise `UsageError` if a file begins like a snapshot or the database of etcd."""
+    if head[HEAD_BYTES - len(_BOLT_MAGIC) : HEAD_BYTES] == _BOLT_MAGIC:
+        raise errors.UsageError(
+            "the file to import is a snapshot of etcd, not an export of its keys",
+            hint="restore it with `etcdutl snapshot restore`, start etcd on the result, and import the output of "
+            '`etcdctl get "" --prefix -w json`',
+        )
+
+
 def parse(text: str) -> Dump | None:
     """Return the keys of a file from etcd or Consul, or None if the file is in neither format. Raises `UsageError` if
     the file is invalid or incomplete.
@@ -87,7 +100,7 @@ def parse(text: str) -> Dump | None:
     if _ETCD_START.match(text):
         return _from_etcd(_decode(text, _EtcdResponse, _ETCD))
     if _CONSUL_START.match(text):
-        return _from_consul(_decode(text, list[_ConsulKey], _CONSUL))
+        return _from_consul(_decode(text, list[dict[str, Any]], _CONSUL))
     return None
 
 
@@ -98,6 +111,25 @@ def _decode(text: str, kind: type[_T], command: str) -> _T:
         raise errors.UsageError(
             f"the file to import is not valid output of `{command}`: {redaction.reason(error)}",
             hint="import the complete and unchanged output of one such command at a time",
+        ) from None
+
+
+def _to_consul_key(written: dict[str, Any], number: int) -> _ConsulKey:
+    """Read an entry as Consul does: a field may be missing or null, and base64 may have line breaks."""
+    fields = {name: written[name] for name in _ConsulKey.__struct_fields__ if written.get(name) is not None}
+    if isinstance(value := fields.get("value"), str):
+        fields["value"] = value.replace("\r", "").replace("\n", "")
+    if "flags" not in fields and str(fields.get("key")).startswith(key_names.ROOT):
+        raise errors.UsageError(
+            f"entry {number} of the file has a key of Tiercast, but a JSON array is read as the output of `{_CONSUL}`",
+            hint="write one object per line, for example with `jq -c '.[]'`",
+        )
+    try:
+        return msgspec.convert(fields, _ConsulKey, strict=False)
+    except msgspec.ValidationError as error:
+        raise errors.UsageError(
+            f"entry {number} of the file is invalid: {redaction.reason(error)}",
+            hint="in Consul's format, each entry has a `key`, and a `value` in base64",
         ) from None
 
 
@@ -138,8 +170,16 @@ def _is_store_guard(key: _EtcdKey) -> bool:
     return True
 
 
-def _from_consul(entries: Sequence[_ConsulKey]) -> Dump:
-    dump = Dump()
+def _from_consul(objects: Sequence[dict[str, Any]]) -> Dump:
+    dump, written = Dump(), [{name.lower(): value for name, value in one.items()} for one in objects]
+    entries = [_to_consul_key(one, number) for number, one in enumerate(written, 1)]
+    if ignored := sorted({name for one in written for name in one}.difference(_ConsulKey.__struct_fields__)):
+        dump.warnings.append(f"ignored unknown fields: {wording.listing(_quote(name.encode()) for name in ignored)}")
+    pairs = list(zip(entries, written, strict=True))
+    without_value = [one.key.encode() for one, fields in pairs if "value" not in fields and not one.key.endswith("/")]
+    dump.warn(without_value, "the file gives no value for {}, so the value will be empty")
+    doubtful = [one.key.encode() for one, fields in pairs if "flags" not in fields and not _is_text(one.value or b"")]
+    dump.warn(doubtful, "read the value of {} as base64, as Consul does, but the result is not text")
     locks = [one.key.encode() for one in entries if one.flags in _CONSUL_LOCK_FLAGS]
     dump.skip(locks, "of Consul's locks and semaphores, whose sessions cannot be imported")
     lasting = [one for one in entries if one.flags not in _CONSUL_LOCK_FLAGS]
@@ -155,6 +195,10 @@ def _from_consul(entries: Sequence[_ConsulKey]) -> Dump:
             f"the file has {wording.count(folders, 'folder')}; a folder becomes a key with an empty value"
         )
     return dump
+
+
+def _is_text(value: bytes) -> bool:
+    return value.decode(errors="replace").encode() == value
 
 
 def _add(dump: Dump, pairs: Iterable[tuple[bytes, bytes]]) -> None:

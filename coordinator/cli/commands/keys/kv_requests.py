@@ -1,7 +1,8 @@
 """Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
 
 import functools
-from collections.abc import Callable, Iterator, Sequence
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from coordinator.cli import exits, session
 from tiercast import errors
 from tiercast.api import kv as apitypes_kv
+from tiercast.common import limits
 from tiercast.connection import api_client, key_requests
 
 AGAIN_S = 1.0
@@ -24,6 +26,25 @@ def post(console: session.Session, path: str, parameters: dict[str, Any] | None 
 
 def read_usage(console: session.Session) -> apitypes_kv.Usage:
     return console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(apitypes_kv.Usage)
+
+
+def common_prefix(keys: Iterable[bytes]) -> bytes:
+    return os.path.commonprefix(list(keys)) or b""  # noqa: RUF071 keys are not paths
+
+
+def batches(keys: Iterable[bytes], values: Mapping[bytes, bytes], count: int) -> Iterator[list[bytes]]:
+    """Yield absolute keys in batches that each fit into one transaction, with a condition for each key."""
+    batch: list[bytes] = []
+    size_bytes = 0
+    for key in keys:
+        own_bytes = 2 * len(key) + len(values[key])
+        if batch and (len(batch) == count or size_bytes + own_bytes > limits.KV_TXN_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(key)
+        size_bytes += own_bytes
+    if batch:
+        yield batch
 
 
 def write_if_unchanged(console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]]) -> apitypes_kv.Done:

@@ -6,7 +6,7 @@ import shlex
 from typing import Final
 
 from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_changes, kv_requests
+from coordinator.cli.commands.keys import kv_changes, kv_checks, kv_requests
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import durations, key_names, wording
@@ -38,7 +38,7 @@ def rewind(
     """Return the command's exit code. Raises `RefusedError` unless the earlier state of every key is known."""
     past = console.client().call(key_requests.get("past", {"key": key, "prefix": prefix, **target})).as_(kv.Past)
     stored = kv_changes.read_keys(console, key, prefix=prefix)
-    matcher = kv_changes.match_server_keys(kv_requests.read_usage(console))
+    matcher = kv_changes.match_server_keys(usage := kv_requests.read_usage(console))
     changes, unknown, skipped = [], [], []
     for entry in past.entries:
         name = key_requests.key_bytes(entry)
@@ -58,6 +58,7 @@ def rewind(
             f"nothing was reverted, because {', and '.join(causes)}",
             hint=f"choose a later moment from `{listing}`, or revert fewer keys",
         )
+    kv_checks.check_each(console, usage, {change.key: change.new for change in changes if change.new is not None})
     kv_changes.note_keys(console, skipped, "warning: not reverting {} with a TTL or a lease, or written by a server")
     if past.purged:
         names = wording.listing(kv_changes.format_key(name.encode()) for name in past.purged)

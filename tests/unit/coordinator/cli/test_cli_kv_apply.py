@@ -2,12 +2,14 @@
 
 import json
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordinator.cli.commands.keys import kv_file
 from coordinator.cli.output import findings
+from coordinator.config import model
 from tests.support import history_world
 from tiercast.api import base, kv
 from tiercast.common import limits
@@ -149,3 +151,40 @@ async def test_keys_that_no_file_can_hold_are_not_left_out_in_silence(world, put
         await world.call(base.Verb.KV_PUT, put)
         done = await world.tiercast("kv", "export", "flags/", "-o", "yaml")
         assert (done.exit, done.out) == (4, "")
+
+
+SCHEMA = {"properties": {"port": {"type": "integer"}, "name": {}}, "required": ["port"], "additionalProperties": False}
+
+
+async def test_schema_violations_are_reported_before_the_question(world):
+    async with world.leader():
+        revision = await world.put("flags/port", "808O")
+        await world.put("flags/port", "1")
+        keys = model.Keys(history=("flags/",), schemas={"flags/": SCHEMA})
+        assert (await world.apply(world.served, msgspec.structs.replace(history_world.document(), keys=keys)))[0] == ""
+        for text, name in (("port: 808O", "flags/port"), ("port: 1\nprot: 2", "flags/prot"), ("name: a", "port")):
+            for words in ((), ("--dry-run",)):
+                done = await apply(world, text, "--prune", *words)
+                assert (done.exit, name in done.stderr) == (3, True)
+        assert (await apply(world, "flags: {prot: 1}", prefix="/kv/")).exit == 3
+        assert (await world.tiercast("kv", "revert", "flags/", "--prefix", "--to", str(revision))).exit == 3
+        assert (await world.tiercast("kv", "import", stdin=b'{"key": "flags/port", "value": "x"}')).exit == 3
+        assert (await world.tiercast("kv", "import", stdin=b'{"key": "flags/name", "value": "b"}')).exit == 0
+        assert (await apply(world, "name: a", "--yes")).exit == 0
+        assert await world.values() == {"name": "a", "port": "1"}
+
+
+@pytest.mark.parametrize("others", [0, 20])
+async def test_an_import_finds_its_existing_keys_among_any_number_of_others(world, monkeypatch, tmp_path, others):
+    monkeypatch.setattr(limits, "KV_TXN_CONDITIONS", 2)
+    lines = [json.dumps({"key": f"flags/{name}", "value": "1"}) for name in "zayb"]
+    (file := tmp_path / "keys").write_text("\n".join(lines))
+    async with world.leader():
+        for name, value in {"a": "1", "b": "0", "y": "1", "z": "0", **{f"m{n}": "" for n in range(others)}}.items():
+            await world.put(f"flags/{name}", value)
+        done = await world.tiercast("kv", "import", str(file), typed="y\n")
+        assert ("0 new, 2 to be overwritten, 2 unchanged" in done.stderr, "\r0 of 2 keys" in done.stderr) == (
+            True,
+            True,
+        )
+        assert [(await world.values())[name] for name in "abyz"] == ["1"] * 4

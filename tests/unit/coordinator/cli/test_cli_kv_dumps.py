@@ -6,8 +6,10 @@ import json
 import msgspec
 import pytest
 
+from coordinator.cli.commands.keys import kv_copy
 from coordinator.store.backends.etcd import keys as etcd_keys
 from tests.support import terminal
+from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import limits
 
@@ -99,12 +101,30 @@ def test_the_store_of_a_system_in_the_same_etcd_is_not_imported(cli):
         ([consul_key(b"a", b"", namespace="shop")], "namespace"),
         (etcd({"key": coded(b"a"), "value": ""}, count=3), "etcd found 3 keys"),
         (b'{"key": "/kv/a"}', "no value for 1 key"),
+        ([{"key": "a"}], "no value for 1 key"),
+        ([{"key": "a", "value": "", "comment": "x"}], "comment"),
     ],
 )
 def test_a_key_that_is_written_with_a_loss_or_a_doubt_draws_a_warning(cli, content, expected):
     done, written = run_import(cli, content, 1)
     assert (done.exit, written, expected in done.stderr) == (0, {b"/kv/a": b""}, True)
     assert done.stderr.endswith("1 key written, with 1 warning\n")
+
+
+def test_a_hand_written_file_is_read_as_consul_reads_it(cli):
+    wrapped = base64.encodebytes(b"x" * 100).decode().replace("\n", "\r\n")
+    content = [{"key": "a", "value": wrapped}, {"Key": "b", "Flags": None, "Value": "MQ=="}, {"key": "c/"}]
+    done, written = run_import(cli, content, 3)
+    assert (written, "warning" in done.stderr) == ({b"/kv/a": b"x" * 100, b"/kv/b": b"1", b"/kv/c/": b""}, False)
+    assert "not text" in run_import(cli, [{"key": "a", "value": "true"}], 1)[0].stderr
+
+
+def test_an_oversized_file_is_rejected_without_being_read(tmp_path):
+    with (tmp_path / "large").open("w+b") as file:
+        file.truncate(kv_copy.FILE_BYTES + 1)
+        with pytest.raises(errors.UsageError, match="too large"):
+            kv_copy._read(file)
+        assert file.tell() < 100
 
 
 def test_a_folder_of_consul_becomes_a_key_with_an_empty_value(cli):
@@ -132,7 +152,9 @@ def test_a_file_without_keys_draws_a_warning(cli, content):
         (etcd(etcd_key(b"a", b"1"), etcd_key(b"a", b"2")), "repeats the key a"),
         (json.dumps(etcd(etcd_key(b"a", b"1"))).encode()[:-9], "truncated"),
         (json.dumps(etcd(etcd_key(b"a", b"1"))).encode() * 2, "at a time"),
-        ([{"key": "a", "value": "text"}], "flags"),
+        ([{"key": "/kv/a", "value": "text"}], "one object per line"),
+        ([{"value": "MQ=="}], "entry 1"),
+        (bytes(16) + b"\xed\xda\x0c\xed" + bytes(4096), "snapshot of etcd"),
         ([{"key": "a", "flags": 0, "value": "not base64"}], "base64"),
         (b"app/a\n1\n", "-w json"),
     ],
@@ -143,6 +165,7 @@ def test_an_incomplete_or_ambiguous_file_is_rejected_before_any_request(cli, con
 
 
 def test_an_import_that_fails_says_how_many_keys_it_has_written(cli):
+    cli.system.answers[Verb.KV_GET] = base.Problem("not_allowed", "the token may not read the common prefix")
     looked = [kv.Done(revision=9, responses=(kv.Response(op="get"),) * count) for count in (64, 1)]
     cli.system.answers[Verb.KV_TXN] = [*looked, kv.Done(revision=10), base.Problem("no_space", "the quota is full")]
     done = cli.run("kv", "import", stdin=json.dumps([consul_key(b"%d" % one, b"1") for one in range(65)]).encode())

@@ -299,7 +299,7 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
     assert not cli.system.request(Verb.KV_TXN).compare
     assert cli.run("kv", "import", "--yes", stdin=lines).exit == 0
     put = cli.system.request(Verb.KV_TXN)
-    assert [(one.key, one.number) for one in put.compare] == [(coded(b"b"), 4)]
+    assert [(one.key, one.number) for one in put.compare] == [(coded(b"/kv/b"), 4)]
     changed = cli.run("kv", "import", "--yes", stdin=lines)
     assert (changed.exit, "changed a key during the import" in changed.stderr) == (4, True)
 
