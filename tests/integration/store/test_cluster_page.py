@@ -177,3 +177,17 @@ def test_the_cluster_returns_to_three_members_after_the_loss_of_two(machines):
     machines.wait_for("converged: 3/3", "status")
     world.cut_power(["c1"])
     machines.wait_for("today", "kv", "get", "app/colour")
+
+
+def test_a_superseding_restore_stops_the_working_coordinators(machines):
+    address = machines.network.hosts[SPARE]
+    shutil.rmtree(machines.world.directory("copy"))
+    machines.must(SPARE, "backup", "create", "-o", "last.tcb", *ARCHIVE[1:])
+    options = ("--supersede", "--yes", "--listen", "1s", "--address", address, "--dir", "copy")
+    machines.must(SPARE, "server", "restore", "last.tcb", *ARCHIVE[1:], *options)
+    machines.start("copy")
+    machines.wait_for("today", "kv", "get", "app/colour", "--server", f"https://{address}:8443")
+    for name in MEMBERS[1:]:
+        at = ("--server", f"https://{machines.network.hosts[name]}:8443")
+        if machines.run(SPARE, "kv", "put", "late", name, *at).code == 0:  # the web role has turned to the new server
+            assert machines.must(SPARE, "kv", "get", "late", "--server", f"https://{address}:8443").out.strip() == name
