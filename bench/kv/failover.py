@@ -226,6 +226,7 @@ async def _outage(members: Cluster, fault: str) -> tuple[dict[str, float], float
             stack.callback((is_over := threading.Event()).set)
             times = acknowledged[PYTHON_CLIENT] = [time.monotonic()]
             writers.append(asyncio.create_task(asyncio.to_thread(_keep_putting, program, times, is_over)))
+        stack.push_async_callback(asyncio.wait, writers[:1])
         stack.callback(writers[0].cancel)
         await _until_all_write(acknowledged, writers)
         address = await clients[0].leader()
