@@ -28,7 +28,7 @@ class Server(http.server.socketserver.TCPServer):
     allow_reuse_address, request_queue_size = True, 128
 Server((sys.argv[1], {SHOP_PORT}), Handler).serve_forever()
 """
-LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/", "settings/", "live/", "applied/")
+LASTING_PREFIXES = ("registers/", "work/", "flags/", "cache/", "settings/", "live/", "applied/", "checked/")
 """The workloads overwrite a fixed number of keys under these prefixes, and delete all other keys."""
 RECORDED_PREFIXES = ("settings/", "applied/", "brief/", "locks/")
 PATIENCE_S = 300.0
