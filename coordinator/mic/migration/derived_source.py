@@ -5,7 +5,7 @@ longer describe its result, therefore ends in `with_source`.
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import anyio.to_thread
 import msgspec
@@ -14,8 +14,9 @@ from coordinator.config import equivalence, model
 from coordinator.config.migration import role_references
 from coordinator.config.reading import application_sections, section_index, source_repair
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, secret_pins
+from coordinator.mic.config import document_source, secret_pins
 from coordinator.mic.request import context
+from coordinator.mic.state import records
 from tiercast import errors
 from tiercast.api import base
 
@@ -61,7 +62,7 @@ async def with_source(
     return merged
 
 
-def as_files(texts: kept_source.Texts | Sequence[base.File]) -> section_index.Files:
+def as_files(texts: Iterable[records.Text | base.File]) -> section_index.Files:
     """Return the name and the text of each file."""
     return tuple((file.name, file.text) for file in texts)
 

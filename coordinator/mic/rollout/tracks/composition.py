@@ -37,10 +37,6 @@ _Prepared = document_source.Prepared
 _Texts = kept_source.Texts
 
 
-def _name_text_pairs(texts: Iterable[records.Text | base.File]) -> tuple[tuple[str, str], ...]:
-    return tuple((file.name, file.text) for file in texts)
-
-
 def all_have_sources(*documents: _Prepared) -> bool:
     """Return whether all these documents have `tiercast/2` source files."""
     return all(kept_source.is_source(one.texts) for one in documents)
@@ -48,12 +44,12 @@ def all_have_sources(*documents: _Prepared) -> bool:
 
 async def declared_applications(texts: Iterable[records.Text | base.File]) -> frozenset[str]:
     """Return the applications that have a section in some source files. Raises `UsageError` for unreadable text."""
-    return await anyio.to_thread.run_sync(application_sections.declared_applications, _name_text_pairs(texts))
+    return await anyio.to_thread.run_sync(application_sections.declared_applications, derived_source.as_files(texts))
 
 
 async def has_shared_part(texts: _Texts) -> bool:
     """Return whether source files have any content besides `schema` and the sections of applications."""
-    return await anyio.to_thread.run_sync(application_sections.has_shared_part, _name_text_pairs(texts))
+    return await anyio.to_thread.run_sync(application_sections.has_shared_part, derived_source.as_files(texts))
 
 
 async def splice_sections(
@@ -62,7 +58,7 @@ async def splice_sections(
     sections: Collection[str],
 ) -> _Texts:
     """Return the source `onto` with some sections, which may include `SHARED`, taken from the source `origin`."""
-    first, second = _name_text_pairs(onto), _name_text_pairs(origin)
+    first, second = derived_source.as_files(onto), derived_source.as_files(origin)
 
     def splice() -> tuple[tuple[str, str], ...]:
         if SHARED not in sections:
@@ -86,7 +82,7 @@ async def with_section(ctx: context.RequestContext, current: _Texts, given: _Tex
     texts = await splice_sections(current, given, (application,))
 
     async def relocate(reported: tuple[base.Fault, ...]) -> tuple[base.Fault, ...]:
-        files = _name_text_pairs(texts), _name_text_pairs(current), _name_text_pairs(given)
+        files = derived_source.as_files(texts), derived_source.as_files(current), derived_source.as_files(given)
         located = await anyio.to_thread.run_sync(
             application_sections.relocate_findings, reported, *files, (application,)
         )
@@ -103,7 +99,7 @@ async def with_section(ctx: context.RequestContext, current: _Texts, given: _Tex
 
 async def locate_finding(finding: findings.Finding, texts: _Texts, path: findings.Path) -> base.Fault:
     """Return an error or warning with the position and the source line of a path in some files."""
-    files = _name_text_pairs(texts)
+    files = derived_source.as_files(texts)
     located = await anyio.to_thread.run_sync(application_sections.locate_finding, finding, files, path)
     return document_source.to_api_faults([located], dict(files))[0]
 
@@ -163,7 +159,7 @@ async def transplant_change(
         result = await validate_combination(ctx, flat, await splice_sections(onto.texts, origin.texts, sections))
         if flat is unrenamed:
             return result
-        return await derived_source.with_source(ctx, result, [_name_text_pairs(result.texts)], origins)
+        return await derived_source.with_source(ctx, result, [derived_source.as_files(result.texts)], origins)
     # The sites or the shared variables have changed, so the roles of the moved applications must be compiled again.
     shared = await with_shared_edits(common.texts, origin.texts, onto.texts) if with_shared else onto.texts
     if not shared:
