@@ -108,6 +108,7 @@ from nodeagent.supervision import (
     server_time,
     spec,
 )
+from tiercast import live_settings
 from tiercast import operations as client_operations
 from tiercast.api import (
     backups,
@@ -186,6 +187,7 @@ _MSGPACK: dict[str, Any] = {
     "entry in a key's history": key_history.Entry,
     "deletion in the history of keys": key_history.Deletion,
     "horizon of the history of keys": key_history.Horizon,
+    "cache of a program's settings": live_settings._Cache,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,
@@ -392,6 +394,7 @@ _RESPONSES: dict[str, Any] = {
 
 
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
+    "entry in a key's history": (key_history.Stamp,),
     "store socket answer": (role_metrics._Response,),
     "answer cfg.upload": (headers._WithDraft,),
     "answer cfg.apply": (headers._Versioned,),

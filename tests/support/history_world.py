@@ -84,8 +84,8 @@ class World(people_world.World):
             cli.system.answers[route.verb] = anyio.from_thread.run(respond, route, request)
             return terminal.System.call(cli.system, ask)
 
-        with tempfile.TemporaryDirectory() as home:
-            cli = terminal.Terminal(pathlib.Path(home))
+        with tempfile.TemporaryDirectory() as folder:
+            cli = terminal.Terminal(pathlib.Path(folder))
             cli.system.call, cli.random, cli.clock.wall = call, self._request_ids, self.clock.wall
             return await anyio.to_thread.run_sync(lambda: cli.run(*words, **how))
 

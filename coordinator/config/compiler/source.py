@@ -157,7 +157,19 @@ class SiteServer(SourceServer, frozen=True):
     ] = None
 
 
-class SiteTemplate(_Struct, frozen=True):
+class _SiteKeywords(_Struct, frozen=True, kw_only=True):
+    """The fields that must not move the positional arguments of `SourceSite`."""
+
+    cluster_address: Annotated[
+        str | None,
+        describe(
+            "For the master site: a further DNS name or IP address that leads to any of its servers, such as that of a "
+            "load balancer. Their certificates are valid for it, and clients learn it."
+        ),
+    ] = None
+
+
+class SiteTemplate(_SiteKeywords, frozen=True):
     """The servers, roles and settings that several sites share. A site accepts the same fields."""
 
     like: Annotated[str | None, describe("The site template to inherit from.")] = None
@@ -195,13 +207,6 @@ class SiteTemplate(_Struct, frozen=True):
         describe(
             "The maximum bandwidth for all transfers to and from the site together, in each direction, such as "
             "`256kbit` or `2Mbit`. The default is no limit."
-        ),
-    ] = None
-    cluster_address: Annotated[
-        str | None,
-        describe(
-            "For the master site: a further DNS name or IP address that leads to any of its servers, such as that of a "
-            "load balancer. Their certificates are valid for it, and clients learn it."
         ),
     ] = None
     uplink: Annotated[
