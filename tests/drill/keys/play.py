@@ -9,6 +9,7 @@ import math
 import pathlib
 import random
 import re
+import sys
 import time
 
 from tests.drill.keys import balancers, checks, faults, rewinds, schemas, settings_readers
@@ -42,6 +43,7 @@ class Drill:
         """The name and the start of each fault, and the time at which the system had recovered."""
         self.changes, self.histories = [], []
         """Those of the keys that have a history, in the form of `checks.wrong_histories`."""
+        self._etcd_program = None
         self._started_at = time.monotonic()
 
     def play(self, seconds):
@@ -49,9 +51,11 @@ class Drill:
             self._start()
             before = self._count_at_rest()
             (self.folder / "rest").unlink()
+            self._start_etcd_clients()
             self._inject_faults(seconds * (1 - CALM_SHARE))
             self._say("no more faults")
             time.sleep(seconds * CALM_SHARE)
+            self._stop_etcd_clients()
             self._check_levels(*before)
             if self.system.is_current:
                 self._revert_and_read_histories()
@@ -90,11 +94,37 @@ class Drill:
         for balancer in self.balancers:
             balancer.open()
 
+    def _start_etcd_clients(self):
+        system, world = self.system, self.system.world
+        settings = {
+            "endpoints": {name: f"{system.network.hosts[name]}:{systems.ETCD_PORT}" for name in outage_system.MICS},
+            "ca": (world.directory("n1") / "identity" / "ca.pem").read_text(encoding="utf-8"),
+            "token": system.add_account("etcd"),
+            "folder": str(self.folder),
+        }
+        (file := self.folder / "etcd.json").write_text(json.dumps(settings), encoding="utf-8")
+        source = pathlib.Path(__file__).with_name("etcd_program.py")
+        world.launch("etcd", [*world.inside[outage_system.OPERATOR], sys.executable, "-B", str(source), str(file)])
+        self._etcd_program = world.helpers[-1]
+        system.wait(lambda: all(self._etcd_status()["rounds"].values()), "the etcd clients start")
+
+    def _etcd_status(self):
+        return json.loads((self.folder / "etcd.status").read_bytes())
+
+    def _stop_etcd_clients(self):
+        (self.folder / "etcd-stop").touch()
+        self.system.wait(lambda: self._etcd_program.poll() is not None, "the etcd clients stop")
+        for kind in ("watch", "renewal"):
+            count = self._etcd_status()["survived"].get(kind, 0)
+            self.counts[f"failovers that an etcd {kind} survived"] = count
+            if not count and self.system.keeps_etcd_streams:
+                self.violations.append(f"no etcd client kept the stream of its {kind} through a failover")
+
     def _statuses(self):
         return {name: json.loads((self.folder / f"{name}.status").read_bytes()) for name in PROGRAMS}
 
     def _rounds(self):
-        statuses = self._statuses().items()
+        statuses = (self._statuses() | ({"etcd": self._etcd_status()} if self._etcd_program else {})).items()
         return {(name, workload): count for name, status in statuses for workload, count in status["rounds"].items()}
 
     def _wait_for_recovery(self, stamp):

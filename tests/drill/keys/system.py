@@ -16,6 +16,7 @@ from tiercast.connection import api_client, contexts, https, key_requests
 
 BRANCH = ("n1", "n2")
 SHOP_PORT = 8000
+ETCD_PORT = 2379
 SHOP = f"""
 import http.server, sys
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -42,6 +43,8 @@ class System(outage_system.System):
     is_current = True
     has_schemas = True
     """False for release 0.7.0, which rejects `stop.delay` and `keys.history`, and cannot confirm every restart."""
+    keeps_etcd_streams = True
+    """False for the releases up to 0.8.0, whose standbys close their connections in a failover."""
 
     @property
     def document(self):
@@ -49,6 +52,8 @@ class System(outage_system.System):
 
     def write_document(self, greeting, mics=3):
         core = {f"{kind}{order}": {"type": kind, "order": order} for kind in ("mic", "ws") for order in (1, 2, 3)}
+        for order in (1, 2, 3):
+            core[f"mic{order}"]["params"] = {"etcd_port": ETCD_PORT, "etcd_certificates": False}
         head_office = {f"c{order}": [f"mic{order}", f"ws{order}"] if order <= mics else [] for order in (1, 2, 3)}
         roles = {name: core[name] for names in head_office.values() for name in names}
         roles |= {"dc1": {"type": "dc", "order": 1}, "ic0": {"type": "ic", "order": 1}}
