@@ -12,6 +12,7 @@ import json
 import pathlib
 import sys
 
+import etcd_locks
 import grpc
 import grpc.aio
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
@@ -108,27 +109,31 @@ class Client:
 async def run(settings):
     folder, credentials = pathlib.Path(settings["folder"]), grpc.ssl_channel_credentials(settings["ca"].encode())
     async with contextlib.AsyncExitStack() as stack:
-        clients = []
+        clients, contenders, lock = [], [], etcd_locks.Lock()
         for name, address in settings["endpoints"].items():
             channel = await stack.enter_async_context(grpc.aio.secure_channel(address, credentials, _OPTIONS))
             clients.append(Client(name, channel, settings["token"]))
             await clients[-1].start()
+            if settings["has_lock_service"]:
+                contenders.append(etcd_locks.Contender(lock, name, channel, settings["token"]))
+                await contenders[-1].start()
         tasks = [asyncio.create_task(one.repeat(work)) for one in clients for work in (one.write, one.watch, one.renew)]
+        tasks += [asyncio.create_task(one.run()) for one in contenders]
         while not (folder / "etcd-stop").exists():
             rounds = {
                 f"{kind} at {one.name}": one.rounds[kind] for one in clients for kind in ("write", "watch", "renewal")
             }
             status = {
-                "rounds": rounds,
+                "rounds": rounds | lock.rounds,
                 "survived": sum((one.survived for one in clients), collections.Counter()),
-                "violations": [violation for one in clients for violation in one.violations],
+                "violations": [violation for one in (*clients, lock) for violation in one.violations],
             }
             (draft := folder / "etcd.draft").write_text(json.dumps(status), encoding="utf-8")
             draft.replace(draft.with_suffix(".status"))
             await asyncio.sleep(PAUSE_S)
         for task in tasks:
             task.cancel()
-        for client in clients:
+        for client in (*clients, *contenders):
             await client.revoke()
 
 

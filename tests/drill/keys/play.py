@@ -100,6 +100,7 @@ class Drill:
             "endpoints": {name: f"{system.network.hosts[name]}:{systems.ETCD_PORT}" for name in outage_system.MICS},
             "ca": (world.directory("n1") / "identity" / "ca.pem").read_text(encoding="utf-8"),
             "token": system.add_account("etcd"),
+            "has_lock_service": system.keeps_etcd_streams,  # both came with the same release
             "folder": str(self.folder),
         }
         (file := self.folder / "etcd.json").write_text(json.dumps(settings), encoding="utf-8")
