@@ -1,6 +1,7 @@
 """Two lasting readers of a folder of settings: a forked worker with both clients, and a program of `kv exec`."""
 
 import json
+import shutil
 import uuid
 
 from bench.demo import cluster
@@ -48,10 +49,11 @@ class Readers:
         self._write("first", "8080")
         inside = world.inside[outage_system.OPERATOR]
         world.launch("settings", [*inside, self._python, "-B", "-c", FORKED_WORKER, folder])
-        world.launch(
-            "exec", [*inside, cluster.command(), "kv", "exec", PREFIX, "--restart", "--", "sh", "-c", PROGRAM, folder]
-        )
-        self._wait_for("first current", "blocking", "asyncio", "exec")
+        self._wait_for("first current", "blocking", "asyncio")
+        cache = shutil.copy(f"{folder}/live.cache", f"{folder}/exec.cache")  # a busy machine can look like an outage
+        options = [PREFIX, "--restart", "--cache", cache]
+        world.launch("exec", [*inside, cluster.command(), "kv", "exec", *options, "--", "sh", "-c", PROGRAM, folder])
+        self._wait_for("first current", "exec")
 
     def follow(self, stamp):
         """Check that all readers get a change, and that the clients then keep it despite a typo."""
