@@ -1,11 +1,14 @@
 #!/bin/sh
 # The entry point of the container image; see docs/how-to/container.md. Before `tiercast server run`, it creates a
-# system if the volume has no server, and keeps an application's credentials current. Any other command just runs.
+# system or joins the listed members if the volume has no server, and keeps an application's credentials current. Any
+# other command just runs.
 set -euf
 
 directory=${TIERCAST_DIR:-/var/lib/tiercast}
 name=${TIERCAST_NAME:-tiercast}
 app=${TIERCAST_APP_DIR:-}
+# An empty list is an error, and no reason to create a separate system.
+is_member=${TIERCAST_MEMBERS+yes}${TIERCAST_MEMBERS_SECRET_FILE+yes}
 
 # A read-only root has no usable /tmp, unless one is mounted.
 [ -w "${TMPDIR:-/tmp}" ] || export TMPDIR=/dev/shm
@@ -28,6 +31,17 @@ create_system() {
     fi
 }
 
+form_cluster() {
+    if [ -n "${TIERCAST_INIT_OPTIONS:-}" ]; then
+        echo "error: TIERCAST_INIT_OPTIONS cannot be combined with TIERCAST_MEMBERS" >&2
+        exit 64
+    fi
+    trap 'kill $!; exit 143' TERM INT  # a container's first process would ignore the signals
+    tiercast store form &
+    wait $!
+    trap - TERM INT
+}
+
 # The contexts file appears last, so its presence means that the credentials are complete.
 create_credentials() {
     new=$app/.new
@@ -38,7 +52,9 @@ create_credentials() {
         echo "$message" >&2
         return 1
     fi
-    TIERCAST_CONTEXT_FILE=$new/contexts.yaml tiercast context servers "https://$name:8443" || return
+    if [ -z "$is_member" ]; then
+        TIERCAST_CONTEXT_FILE=$new/contexts.yaml tiercast context servers "https://$name:8443" || return
+    fi
     for file in ca.pem key.pem cert.pem contexts.yaml; do
         chown "${TIERCAST_APP_USER:-$(id -u)}" "$new/$file" && mv -f "$new/$file" "$app/$file" || return
     done
@@ -49,6 +65,9 @@ create_credentials() {
 keep_credentials() {
     until [ -S "$directory/run/store.sock" ]; do  # the coordinator opens this socket when it has started
         sleep 1
+    done
+    until [ -z "$is_member" ] || tiercast store ready >/dev/null; do
+        sleep 2
     done
     pause_s=0
     while sleep "$pause_s"; do
@@ -64,7 +83,12 @@ keep_credentials() {
 
 if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
     make_files_private "$directory" ${app:+"$app"} || true  # the server reports a missing directory itself
-    [ -d "$directory/identity" ] || create_system
+    if [ -n "$is_member" ]; then
+        form_cluster
+    else
+        rm -f "$directory/run/members.json"  # the secret of an earlier start admits nobody
+        [ -d "$directory/identity" ] || create_system
+    fi
     if [ -n "$app" ]; then
         keep_credentials &
     fi

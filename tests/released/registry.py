@@ -69,6 +69,7 @@ from coordinator.propagation.protocol import (
     server_status,
 )
 from coordinator.propagation.protocol import messages as protocol_messages
+from coordinator.runtime.cluster import decision, exchange, member_list
 from coordinator.runtime.server_commands import key_backup
 from coordinator.runtime.store import control_socket, copies, engine, handover, receive
 from coordinator.store import commands, image, port
@@ -341,6 +342,9 @@ _JSON: dict[str, Any] = {
     "store order's file": receive.CopyOrder,
     "store socket request": control_socket.ControlRequest,
     "store socket answer": control_socket.ControlResponse,
+    "list of members": member_list.MemberList,
+    "question of an empty member": exchange.Question,
+    "response to an empty member": decision.Response,
     "view socket keys": kv.LocalKeys,
     "view socket write": kv.LocalWrite,
     "view socket key changes": kv.LocalChanges,

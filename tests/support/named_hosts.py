@@ -42,7 +42,7 @@ class Machine:
             "PATH": f"{pathlib.Path(installation.command()).parent}:{os.environ['PATH']}",
             "TIERCAST_DIR": str(self.volume),
             "TIERCAST_CONTEXT_FILE": str(network.folder / "contexts.yaml"),
-            "HOME": str(network.folder / f"home-{name}"),
+            "HOME": str(network.folder / f"user-{name}"),
         }
         self._namespaces = self.process = None
 
@@ -82,6 +82,11 @@ class Machine:
         )
         assert not (check and done.returncode), done.stdout + done.stderr
         return done
+
+    def spawn(self, *command, **options):
+        return subprocess.Popen(
+            [*self._namespaces.enter, *map(str, command)], env=self.environment, text=True, **options
+        )
 
     def tiercast(self, *words, **options):
         return self.run("tiercast", *words, **options)

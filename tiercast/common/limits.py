@@ -255,6 +255,7 @@ PORT_SHELL = 7400
 PORT_MIC = 7401
 PORT_IC = 7402
 PORT_RAFT = 7403
+PORT_MEMBERS = 7404
 PORT_WS = 8443
 UNIX_PATH_BYTES = 107  # the size of sun_path without its terminating NUL
 

@@ -54,7 +54,7 @@ async def create(
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
         ctx.require_writable()
-        replaces = (await replacement.check(ctx, name)).key_digest if request.replace else ""
+        replaces = (await replacement.check(ctx, name, caller.name)).key_digest if request.replace else ""
         if not (converts or replaces):
             _check_name_is_free(ctx, name)
         deletes = join_tokens.prune_operations(await join_tokens.scan(ctx.store), wall)
@@ -239,7 +239,7 @@ async def _commit_first_token_use(
     server's name is taken, and the errors of `replacement.check`.
     """
     if token.replaces:
-        server = await replacement.check(ctx, token.server)
+        server = await replacement.check(ctx, token.server, token.author)
         if server.key_digest != token.replaces:
             raise errors.ConflictError(
                 f"the key of {server.name} has changed since this join token was created",

@@ -23,11 +23,14 @@ from coordinator.trust import sealing, signing
 from tiercast import errors
 from tiercast.common import wording
 
+LISTED_MEMBER = "listed member"
+"""The author of a join token for a member that knows its cluster's shared secret. No account can have this name."""
 
-async def check(ctx: context.RequestContext, name: names.ServerName) -> objects.Admission:
+
+async def check(ctx: context.RequestContext, name: names.ServerName, author: str = "") -> objects.Admission:
     """Return the membership record of a coordinator's server whose machine can be replaced now. Raises
     `NotFoundError` for an unknown server, `ConflictError` for an obstacle that may end soon, and
-    `RefusedError` for any other.
+    `RefusedError` for any other. A `LISTED_MEMBER` can also be replaced before it runs a coordinator.
     """
     servers = membership.by_name(ctx.state.content)
     coordinators = {one.server for one in topology.master_site_coordinators(ctx.state.expanded)}
@@ -36,7 +39,7 @@ async def check(ctx: context.RequestContext, name: names.ServerName) -> objects.
         raise errors.NotFoundError(
             f"no server named {name[:64]!r} has joined", hint="run `tiercast servers` to see the names"
         )
-    if name not in coordinators:
+    if name not in coordinators and author != LISTED_MEMBER:
         raise errors.RefusedError(
             f"--replace is only for the server of a coordinator, and {name} runs none",
             hint=f"run `tiercast server expel {name}`, and then `tiercast token create --server {name}`",

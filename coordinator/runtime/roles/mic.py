@@ -45,6 +45,7 @@ from coordinator.runtime import (
     server_state,
 )
 from coordinator.runtime import former_addresses as runtime_former_addresses
+from coordinator.runtime.cluster import admission, member_list, readiness
 from coordinator.runtime.roles import (
     artifact_services,
     direct_listener,
@@ -204,6 +205,10 @@ class MicRole:
             context.background(self._keep_recording_leader_time)
             context.background(self._run_store_tasks)
             context.background(functools.partial(self._listeners.watch, context))
+            if listed := member_list.load(settings.ServerDirectoryLayout(context.server_directory)):
+                members = admission.Admission(listed, self._leader_context, lambda: len(self._mics.hosts))
+                context.background(members.serve)
+                context.background(functools.partial(members.add_coordinators, context.view))
 
     async def _open(self) -> None:
         """Open the local store. Raises the same errors as `engine.open_store`."""
@@ -654,6 +659,7 @@ class MicRole:
             self._reset_password, self._rollback, self._get_rollout_state, functools.partial(self._raise_level, store),
             self._prepare_store_move,
             lambda: () if self._reads is None else self._reads.metrics(),
+            lambda: readiness.find_obstacle(store, self._report_leadership(), self._context),
         )  # fmt: skip
         path = settings.ServerDirectoryLayout(self._context.server_directory).socket(control_socket.NAME)
         await control_socket.serve(path, served, self._listeners.set_socket_problem)

@@ -38,6 +38,9 @@ class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):
     ports: tuple[int, ...] = PORTS
     """The ports that must be free."""
     etcd_port: int | None = None
+    cluster_address: str = ""
+    token: tokens.Token | None = None
+    """The one-time secret, if it is not to be random."""
 
 
 class BootstrapResult(msgspec.Struct, frozen=True):
@@ -76,7 +79,7 @@ def initialise(
             store_etcd.check_prefix_owner(etcd, cluster)
         server_id = names.ServerId(random.token(SERVER_ID_BYTES))
         keys = authority.create_authority(cluster, wall)
-        token = tokens.new_token(random)
+        token = wanted.token or tokens.new_token(random)
         identity = authority.create_identity(keys, server_id, wall)
         first_server = bootstrap.FirstServer(server_id, names.ServerName(wanted.name), identity.key_digest)
         seed = bootstrap.create_signed_seed(keys, first_server, document, token, wall)
@@ -98,7 +101,7 @@ def _write_initial_config_cache(root: disk.DirectoryDisk, seed: bootstrap.Seed, 
 
 def basic_document(wanted: FirstServerOptions) -> model.Document:
     """Return the initial document, with the `mic`, `dc` and `ws` roles on the first server."""
-    return initial_document.basic_document(
+    document = initial_document.basic_document(
         server=names.ServerName(wanted.name),
         address=wanted.address,
         site=names.SiteName(wanted.site),
@@ -106,6 +109,11 @@ def basic_document(wanted: FirstServerOptions) -> model.Document:
         fqdn=wanted.fqdn,
         etcd_port=wanted.etcd_port,
     )
+    sites = {
+        name: msgspec.structs.replace(site, cluster_address=wanted.cluster_address)
+        for name, site in document.sites.items()
+    }
+    return msgspec.structs.replace(document, sites=sites)
 
 
 def check_address_and_ports(address: str, ports: tuple[int, ...] = PORTS) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from coordinator.host import command_group, yes_option
-from coordinator.runtime.server_commands import recovery_options
+from coordinator.runtime.server_commands import cluster, recovery_options
 from tiercast import errors
 from tiercast.common import settings
 
@@ -63,6 +63,10 @@ _KEY = click.option(
 @click.group(cls=command_group.Group)
 def store() -> None:
     """Inspect, back up and recover the coordinator's store on this machine."""
+
+
+store.add_command(cluster.form)
+store.add_command(cluster.ready)
 
 
 def _store(directory: str | None) -> "inspect.StoreCommands":

@@ -54,6 +54,7 @@ class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         "raise-level",
         "move",
         "metrics",
+        "ready",
     ]
     file: str = ""
     """The absolute path to which the snapshot is written."""
@@ -109,6 +110,8 @@ class Handlers(msgspec.Struct, frozen=True):
     """Prepares a move of the store, and returns what the move is still waiting for."""
     metrics: Callable[[], tuple[measurements.Family, ...]] = tuple
     """Returns the metrics of a standby that serves reads."""
+    obstacle: Callable[[], Awaitable[str]] | None = None
+    """Returns why this member is not ready."""
 
 
 async def serve(path: str, served: Handlers, on_problem: Callable[[str], None] = lambda _problem: None) -> None:
@@ -154,7 +157,7 @@ async def _handle_line(served: Handlers, line: bytes) -> ControlResponse:
         )
 
 
-async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:
+async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:  # noqa: C901 one case for each verb
     """Carry out a request from the control socket. Raises `TiercastError` if the request is invalid or fails."""
     member = served.member
     match ask.verb:
@@ -162,6 +165,8 @@ async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:
             return ControlResponse(member=member, mic=served.mic(), status=await served.status())
         case "metrics":
             return ControlResponse(member=member, metrics=served.metrics())
+        case "ready" if served.obstacle is not None:
+            return ControlResponse(member=member, told=await served.obstacle())
         case "snapshot":
             return ControlResponse(member=member, revision=await served.snapshot(pathlib.Path(ask.file)))
         case "raise-level":
