@@ -87,6 +87,8 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
     return Feature(since, "behaviour", description, readers)
 
 
+AUTO_SINCE: Final = 5
+"""The protocol version that introduced the address `auto`."""
 _SERVED = AffectedComponents.AGENT | AffectedComponents.COORDINATOR
 _RUN = AffectedComponents.AGENT | AffectedComponents.WORKER
 _ENCODED_SECRET = r"(?<![$%])\{secret_(url|json):"  # noqa: S105 a pattern for placeholders
@@ -162,7 +164,7 @@ IN_DOCUMENTS: Final = (
     # Web roles and addresses
     *parameters(2, "ws", "certificate", "certificate_key"),
     *keys(5, "Server.labels", matching=r'"tiercast\.public":'),
-    *keys(5, "Server.interfaces", matching=r': "auto"'),
+    *keys(AUTO_SINCE, "Server.interfaces", matching=r': "auto"'),
     *keys(10, "Server.interfaces", "Server.former", matching=_DNS_NAME),
     *keys(10, "Site.cluster_address"),
 )

@@ -17,6 +17,7 @@ from coordinator.config import core_params, document_keys, expansion, receivers,
 from coordinator.config.rules import change_rules
 from tiercast.common import wording
 
+_ADDRESS_KEYS = frozenset({"servers.interfaces", "servers.former"})
 _NEEDED_OFFLINE = frozenset({"applications"})
 
 
@@ -45,9 +46,10 @@ class FeatureUse(msgspec.Struct, frozen=True):
 def newer_feature_uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[FeatureUse]:
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.keys_newer_than_protocol(expanded.document, protocol):
+        is_name = key in _ADDRESS_KEYS and protocol >= features.AUTO_SINCE
         yield FeatureUse(
-            key,
-            f"the key {key}",
+            f"the DNS names in {key}" if is_name else key,
+            f"a DNS name in {key}" if is_name else f"the key {key}",
             features.Feature(protocol + 1, "key", key, features.AffectedComponents.EVERY),
         )
     for name, receiver in receivers.of_document(expanded.document).items():
