@@ -3,6 +3,7 @@
 No fault touches the shop on n1 or separates it from nginx, so a healthy instance always exists.
 """
 
+import fcntl
 import functools
 import os
 import pathlib
@@ -89,6 +90,26 @@ def replace_member(system, _rng):
     system.world.start(server)
 
 
+def shrink_and_grow(system, rng):
+    """The cluster shrinks to c1, and grows to three coordinators again."""
+    if "--remove-coordinators" not in system.run("apply", "--help-all").out:  # an earlier release
+        return
+    with system.document.with_suffix(".resizing").open("ab", buffering=0) as file:
+        file.write(b"x")
+        fcntl.flock(file, fcntl.LOCK_EX)  # waits for the programs' last applies
+        fcntl.flock(file, fcntl.LOCK_UN)
+        greeting = f"resized{rng.getrandbits(16)}"
+        for count in (1, 3):
+            system.write_document(greeting, count)
+            system.wait(lambda: not system.world.run("apply", str(system.document), "--yes").code, "the change")
+            system.wait(
+                lambda count=count: sum(role.startswith("mic") for role, _ in system.find_processes()) == count,
+                f"{count} coordinators",
+            )
+            system.wait(system.is_whole, "all servers are ready")
+        file.truncate(0)
+
+
 def cut_off_coordinator(system, rng):
     server = _active_server(system)
     system.network.unplug(server)
@@ -145,6 +166,7 @@ FAULTS = {
     "cut the coordinator's power": cut_power,
     "restore a copy": restore_copy,
     "replace the coordinator's machine": replace_member,
+    "shrink and grow the cluster": shrink_and_grow,
     "kill a shop": kill_shop,
     "restart a shop": restart_shop,
 }

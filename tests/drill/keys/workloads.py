@@ -6,7 +6,10 @@ with a TTL.
 """
 
 import contextlib
+import fcntl
 import inspect
+import os
+import pathlib
 import time
 import uuid
 
@@ -270,8 +273,14 @@ async def send_entries(program):
 
 async def administer(program):
     """Apply the document, which the drill changes before each fault, and read the state of the system."""
-    client = program.client
-    outcome = await program.result(client.wait(await program.result(client.apply(program.document)), timeout=2))
+    client, resizing = program.client, pathlib.Path(program.document).with_suffix(".resizing")
+    with resizing.open("ab") as file:
+        while file.seek(0, os.SEEK_END):  # the drill is applying documents of its own
+            await program.sleep(0.2)
+        fcntl.flock(file, fcntl.LOCK_SH)
+        if file.seek(0, os.SEEK_END):
+            return
+        outcome = await program.result(client.wait(await program.result(client.apply(program.document)), timeout=2))
     # A rollout has failed for as long as a process that the drill has killed is down.
     assert outcome.state in {"converged", "reached", "running", "superseded", "failed"}, outcome
     assert (await program.result(client.status())).coordinator == "active"
