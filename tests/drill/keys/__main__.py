@@ -23,6 +23,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.drill.keys", description=__doc__)
     parser.add_argument("--seconds", type=float, default=120.0, help="the least time for which the programs run")
     parser.add_argument("--seed", type=int, default=seeds.draw(), help="the default is a new seed")
+    parser.add_argument("--short", action="store_true", help="leave out the operator's procedures and most commands")
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
     parser.add_argument(
         "--program",
@@ -42,7 +43,7 @@ def main():
     print(f"seed {options.seed}", flush=True)
     with systems.System({}, in_etcd=options.etcd) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))
-        drill = play.Drill(system, program.with_name("python"), options.seed)
+        drill = play.Drill(system, program.with_name("python"), options.seed, is_short=options.short)
         drill.play(options.seconds)
         print(", ".join(f"{name}: {count}" for name, count in drill.counts.items()), *drill.violations, sep="\n")
         if drill.violations:

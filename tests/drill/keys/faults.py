@@ -164,9 +164,12 @@ FAULTS = {
     "cut off the relays": cut_off_relays,
     "cut off a web role": cut_off_web_role,
     "cut the coordinator's power": cut_power,
-    "restore a copy": restore_copy,
-    "replace the coordinator's machine": replace_member,
-    "shrink and grow the cluster": shrink_and_grow,
     "kill a shop": kill_shop,
     "restart a shop": restart_shop,
 }
+PROCEDURES = {
+    "restore a copy": restore_copy,
+    "replace the coordinator's machine": replace_member,
+    "shrink and grow the cluster": shrink_and_grow,
+}
+"""The operator's procedures count as faults too. They take long, so a short drill leaves them out."""

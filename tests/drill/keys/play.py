@@ -25,6 +25,8 @@ CALM_SHARE = 0.2
 LIST_GRACE_S = 20.0
 """The manual promises that the coordinator lists the programs of a silent server for this long."""
 REVERTED = "settings/0"
+SHORT_COMMANDS = ("kill the coordinator", "cut off the coordinator")
+"""A short drill writes a typo and rewinds a folder only after these faults, because each command starts a process."""
 SHOWN = 3  # violations of one check
 
 
@@ -33,8 +35,8 @@ def _revision(ran):
 
 
 class Drill:
-    def __init__(self, system, python, seed):
-        self.system, self.python, self.seed = system, python, seed
+    def __init__(self, system, python, seed, *, is_short=False):
+        self.system, self.python, self.seed, self.is_short = system, python, seed, is_short
         self.folder = system.world.root / "programs"
         self.balancers = [balancers.Balancer(system, machine) for machine in ("n1", outage_system.OPERATOR)]
         self.readers = settings_readers.Readers(system, python, self.folder) if system.has_schemas else None
@@ -146,20 +148,22 @@ class Drill:
 
     def _inject_faults(self, seconds):
         rng, end = random.Random(self.seed), time.monotonic() + seconds
+        chosen = faults.FAULTS if self.is_short else faults.FAULTS | faults.PROCEDURES
         while True:
-            for name in rng.sample(list(faults.FAULTS), len(faults.FAULTS)):
-                if len(self.outages) >= len(faults.FAULTS) and time.monotonic() > end:
+            for name in rng.sample(list(chosen), len(chosen)):
+                if len(self.outages) >= len(chosen) and time.monotonic() > end:
                     return
                 self._say(name)
                 stamp = f"fault{len(self.outages)}"
                 self.system.write_document(stamp)
-                folder = rewinds.apply(self.system, stamp) if self.system.has_schemas else None
+                runs_commands = self.system.has_schemas and (not self.is_short or name in SHORT_COMMANDS)
+                folder = rewinds.apply(self.system, stamp) if runs_commands else None
                 self.outages.append([name, time.monotonic(), float("inf")])
-                faults.FAULTS[name](self.system, rng)
+                chosen[name](self.system, rng)
                 self._wait_for_recovery(stamp)
                 self.outages[-1][2] = time.monotonic()
                 self.counts["faults"] += 1
-                if self.system.has_schemas:
+                if runs_commands:
                     self.violations += schemas.write_typo(self.system) + rewinds.rewind(self.system, folder)
 
     def _count_processes(self):
