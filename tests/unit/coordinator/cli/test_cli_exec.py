@@ -19,7 +19,7 @@ from tiercast.connection import api_client
 def console(out):
     return session.Session(
         environment={}, stdin=io.BytesIO(), out=out, talk=out, terminal=False, clock=clock.SystemClock(),
-        random=clock.SystemRandom(), sleep=lambda _seconds: None, connect=None, catalogue=None,
+        random=clock.SystemRandom(), sleep=lambda _seconds: None, connect=pytest.fail, catalogue=None,
     )  # fmt: skip
 
 
