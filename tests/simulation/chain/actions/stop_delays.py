@@ -37,7 +37,7 @@ def expect_stop_delay(world, server, program, causes, least, most):
 
     world.wait(4)
     observe()
-    has_ended = world.disturb("handover", host.site if program == "db" else host, 1000)
+    has_ended = world.disturb("handover", host.site if program == "db" or "switchover" in causes else host, 1000)
     for cause in causes.split():
         _cause_stop(world, host, run, cause)
     world.wait_for(LONGEST_S, lambda: run.ended_at < math.inf)
