@@ -92,7 +92,7 @@ def status(  # noqa: PLR0913 one argument for each option
         with console.streaming():
             return _watch(console, client, query, (form, details))
     ask = api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}")
-    answer = polling.call_patiently(console, client, ask, lambda error: _may_be_starting_copy(console, error))
+    answer = _fetch_status(console, client, ask)
     view = answer.as_(base.StatusView)
     _print_status(console, answer, view, (form, details), application)
     if view.rollout and not answer.as_of:
@@ -102,12 +102,13 @@ def status(  # noqa: PLR0913 one argument for each option
     return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
 
 
-def _may_be_starting_copy(console: session.Session, error: errors.TiercastError) -> bool:
-    """Return whether the context is that of an isolated copy that does not respond yet. Any other outage is reported
-    immediately, because monitoring depends on that.
+def _fetch_status(console: session.Session, client: api_client.Client, ask: api_client.Ask) -> api_client.Answer:
+    """Wait for an isolated copy that does not respond yet. Any other outage is reported immediately, because monitoring
+    depends on that.
     """
-    marker = contexts.path(console.environment).parent / settings.ISOLATED_FILE
-    return api_client.code_of(error) in errors.OUTAGE and marker.exists()
+    if not (contexts.path(console.environment).parent / settings.ISOLATED_FILE).exists():
+        return client.call(ask)
+    return polling.call_patiently(console, client, ask, lambda error: api_client.code_of(error) in errors.OUTAGE)
 
 
 def print_versions(
