@@ -26,6 +26,10 @@ MAX_DEPTH: Final = 64  # levels of folders; far more than settings have, and far
 
 _V = TypeVar("_V")
 _TYPE_NAMES: Final = {type(None): "null", bool: "boolean", int: "integer", float: "number", list: "array"}
+_YAML_WORDS: Final = {
+    "~": "null",
+    **{spell(word): word for word in ("true", "false", "null") for spell in (str.title, str.upper)},
+}
 _IMPLIED_TYPES: Final = {
     **dict.fromkeys(("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"), "number"),
     **dict.fromkeys(("items", "prefixItems", "minItems", "maxItems", "uniqueItems", "contains"), "array"),
@@ -100,6 +104,7 @@ def decode(text: str, schema: Schema, root: Schema) -> object:
     The text is read as JSON if the result has a type that the schema names, and otherwise it stays text. A text that
     the schema lists as a choice always stays text. If any string is allowed too, a number must be in its shortest form,
     so that `1.10` reaches a `Decimal` unchanged. An invalid text is returned as it is, for the validation to reject.
+    YAML's other spellings of `true`, `false` and `null`, such as `False` and `~`, count as JSON.
     """
     return decode_as(text, *named_types(schema, root))
 
@@ -109,7 +114,7 @@ def decode_as(text: str, types: AbstractSet[str], choices: AbstractSet[str]) -> 
     if types <= {"string"} or text in choices:
         return text
     try:
-        value = msgspec.json.decode(text)
+        value = msgspec.json.decode(_YAML_WORDS.get(text, text))
     except (ValueError, RecursionError):
         return text
     if isinstance(value, float) and value.is_integer() and not types & {"number", "string"}:
