@@ -8,7 +8,7 @@ import msgspec
 from coordinator.cli import application_filter, exits, options, session, sources, token_rights
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.config import equivalence, model, reading, rollout_settings
+from coordinator.config import equivalence, model, reading, release_labels, rollout_settings
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
 from coordinator.config.reading import application_sections, section_index
@@ -144,6 +144,23 @@ def upgrade_schema(document: model.Document) -> model.Document:
             hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",
         )
     return result
+
+
+def read_active(client: api_client.Client) -> tuple[base.Shown, model.Document]:
+    """Return the active revision and its document, for a command that changes the document."""
+    active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
+    basis = client.call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
+    # An upgrade changes the labels without the source, and an apply keeps them.
+    return active, release_labels.with_releases(model.decode(basis.document.encode()), release_labels.Releases())
+
+
+def is_generated(active: base.Shown, document: model.Document) -> bool:
+    """Return whether the active revision has no files other than the standard form of its document."""
+    assert active.revision is not None, "one is active"
+    if [file.name for file in active.files] == [f"revision-{active.revision.version.revision}.json"]:
+        return True
+    lines = sorted(document_text.yaml_text(document).splitlines())  # the stored document has another order
+    return [sorted(file.text.splitlines()) for file in active.files] == [lines]
 
 
 def _format_document(document: model.Document, form: str) -> str:

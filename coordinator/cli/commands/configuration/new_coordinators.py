@@ -11,18 +11,9 @@ import msgspec
 
 from coordinator import names
 from coordinator.cli import session, sources
-from coordinator.cli.commands.configuration import in_steps
+from coordinator.cli.commands.configuration import documents, in_steps
 from coordinator.cli.output import document_text
-from coordinator.config import (
-    core_params,
-    document_pair,
-    equivalence,
-    expansion,
-    model,
-    redundancy,
-    release_labels,
-    topology,
-)
+from coordinator.config import core_params, document_pair, equivalence, expansion, model, redundancy, topology
 from coordinator.config.reading import section_index
 from coordinator.support import dns_names, name_lists
 from tiercast import errors
@@ -39,19 +30,13 @@ def build(
     """Return the active document with the coordinators in `wanted` or without those in `unwanted`, and the active
     revision.
     """
-    active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
+    active, document = documents.read_active(client)
     assert active.revision is not None, "one is active"
-    revision = active.revision.version.revision
-    basis = client.call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
-    # An upgrade changes the labels without the source, and an apply keeps them.
-    document = release_labels.with_releases(model.decode(basis.document.encode()), release_labels.Releases())
     addresses = {} if unwanted else _parse(wanted, document)
     target = _without(document, unwanted) if unwanted else redundancy.with_coordinators(document, addresses)
     _check_count(len(topology.roles_of_type(expansion.expand(target), core_params.MIC)))
     files: tuple[sources.File, ...] = (sources.File(FILE, document_text.yaml_text(target)),)
-    is_generated = [file.name for file in active.files] == [f"revision-{revision}.json"]
-    lines = sorted(document_text.yaml_text(document).splitlines())  # the stored document has another order
-    if not is_generated and [sorted(file.text.splitlines()) for file in active.files] != [lines]:
+    if not documents.is_generated(active, document):
         if unwanted:
             raise errors.RefusedError(
                 "the active document was written by hand, so its next apply would add the coordinators again",
@@ -62,7 +47,7 @@ def build(
         files = tuple(sources.File(file.name, file.text) for file in active.files)
     for server in addresses:
         _wait_until_connected(console, client, server)
-    return sources.DocumentRef(files=files), revision
+    return sources.DocumentRef(files=files), active.revision.version.revision
 
 
 def _parse(wanted: str, document: model.Document) -> Mapping[names.ServerName, str]:

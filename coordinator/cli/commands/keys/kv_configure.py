@@ -56,11 +56,8 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
     choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
     review.require_terminal_or_yes(console, choice)
     client = console.client()
-    active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
+    active, document = documents.read_active(client)
     assert active.revision is not None, "one is active"
-    document = model.decode(
-        client.call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis).document.encode()
-    )
     changes = _history_changes(document, prefix, is_wanted=history) if history is not None else {}
     if schema is not None or no_schema:
         changes |= _schema_changes(document, prefix, schema)
@@ -150,12 +147,10 @@ def _edited_files(
     active: base.Shown, document: model.Document, changes: _Changes
 ) -> tuple[section_index.Files, list[str]]:
     """Return the files of the new revision, and what their author must know."""
-    assert active.revision is not None
     files = tuple((file.name, file.text) for file in active.files)
     if not changes:
         return files, []
-    is_generated = [name for name, _ in files] == [f"revision-{active.revision.version.revision}.json"]
-    if is_generated or [text for _, text in files] == [document_text.yaml_text(document)]:
+    if documents.is_generated(active, document):
         return _generate(document, changes), []
     if not equivalence.is_source(text for _, text in files):
         return _generate(document, changes), ["the document is converted to tiercast/2, without comments", _OWN_FILES]

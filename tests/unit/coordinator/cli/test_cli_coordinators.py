@@ -109,6 +109,14 @@ def test_a_removal_keeps_a_written_document(three):
     assert applied(three) == []
 
 
+@pytest.mark.parametrize(("comment", "is_written"), [("", False), ("# ours\n", True)])
+def test_kv_configure_mentions_the_users_files_only_if_the_cluster_has_a_written_document(three, comment, is_written):
+    (file,) = three.system.answers[Verb.SHOW].files
+    three.system.answers[Verb.SHOW] = base.Shown(fake_mic.REVISION, (base.File(file.name, comment + file.text),))
+    done = three.run("kv", "configure", "shop/", "--history", "--yes")
+    assert (done.exit, "your own files" in done.stderr) == (0, is_written)
+
+
 def test_a_replacement_waits_for_the_failover_but_not_for_ever(cli):
     verb, words = Verb.LINE_CREATE, ("token", "create", "--server", "c3", "--replace")
     problems = [base.Problem(code, "not yet") for code in ("unknown_outcome", "no_coordinator", "conflict")]
