@@ -14,6 +14,7 @@ from coordinator.mic.keyspace import transactions
 from coordinator.mic.outbox import backlogs, former_prefixes, service, untaken
 from coordinator.mic.problems import of_sites
 from coordinator.mic.request import server_requests
+from coordinator.mic.state import key_history
 from coordinator.propagation.outbox import messages
 from coordinator.store import commands
 from coordinator.trust import signing, statements
@@ -282,6 +283,12 @@ async def changes(system, prefix):
     return [(entry.type, entry.account) for entry in msgspec.convert(answer, kv.History).entries]
 
 
+async def history_records(system):
+    """Return the stored records of the histories. The horizons have no values, and only say that a purge took place."""
+    records = (await stored(system, b"/kv-history/")).values()
+    return [one for one in records if not one.key.startswith(key_history.HORIZONS)]
+
+
 async def test_the_history_of_a_reported_key_names_its_server_and_is_purged_only_after_the_server_deletes_the_key():
     async with running(history=("status/",)) as system, session(system, "n2") as server:
         purge = kv.Purge(key="status/n2/till")
@@ -294,7 +301,7 @@ async def test_the_history_of_a_reported_key_names_its_server_and_is_purged_only
         assert await changes(system, "status/") == [("delete", "server n2"), *[("put", "server n2")] * 2]
         code, answer = await system.ask(base.Verb.KV_PURGE, purge)
         assert (code, answer["entries"]) == ("", 3)
-        assert (await changes(system, "status/"), await stored(system, b"/kv-history/")) == ([], {})
+        assert (await changes(system, "status/"), await history_records(system)) == ([], [])
 
 
 async def test_the_history_of_an_outbox_names_the_server_and_the_consumer_and_a_purged_entry_does_not_return():
@@ -306,7 +313,7 @@ async def test_the_history_of_an_outbox_names_the_server_and_the_consumer_and_a_
         assert await changes(system, first) == [("delete", "admin"), ("put", "server n2")]
         code, answer = await system.ask(base.Verb.KV_PURGE, kv.Purge(key="sales/n2/", prefix=True))
         assert (code, answer["deleted"], answer["entries"]) == ("", 1, 3)
-        assert await stored(system, b"/kv-history/") == {}
+        assert await history_records(system) == []
         assert await server.deliver(server.signed([1, 2, 3])) == 3
         (third,) = await take(done=second)
         assert third > second
