@@ -321,7 +321,9 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
         )
         console.message(
             "  its disk holds the whole document with the settings of every site, the artifacts and published keys "
-            "of its own site, and the data of its programs; change any password that is written in one of them"
+            "of its own site, and the data of its programs; change any password that is written in one of them\n"
+            "  if the disk still has a coordinator's store, it also holds every secret, the CA key and the signing "
+            "key; if someone else can read the disk, rotate them"
         )
         if membership.secrets:
             console.message("the removed server has received these secrets:")

@@ -44,7 +44,8 @@ def lock_directory(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
     """
     if not directory.is_dir():
         raise errors.NotFoundError(
-            f"there is no store in {directory}", hint="specify the server's directory with --dir"
+            f"there is no store in {directory}",
+            hint="check --dir; if one of several members has lost its store, run `tiercast store rejoin`",
         )
     result = files.DiskFiles(directory)
     try:

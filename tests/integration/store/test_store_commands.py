@@ -170,4 +170,5 @@ def test_command_reports_a_missing_store_and_does_not_create_one(single_server: 
         shown = single_server.store(*words)
         assert shown.code == 1, shown
         assert "there is no store" in shown.stderr
+        assert "tiercast store rejoin" in shown.stderr
     assert not (single_server.directory / "store").exists()

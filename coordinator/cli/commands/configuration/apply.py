@@ -159,7 +159,9 @@ def _change_coordinators(
 
     review.require_terminal_or_yes(session.current(), choice)
     document_source, revision = new_coordinators.build(session.current(), client, *coordinators)
-    return document_source, msgspec.structs.replace(choice, if_revision=choice.if_revision or revision)
+    return document_source, msgspec.structs.replace(
+        choice, if_revision=choice.if_revision or revision, edits_active=True
+    )
 
 
 @click.command(

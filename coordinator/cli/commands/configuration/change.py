@@ -161,9 +161,10 @@ class ChangeSubmitter:
 
     def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
-        page = applied.plan_text if self._choice.dry_run or self._choice.yes else ""
+        needed = self._choice.without_needless_warnings
+        page = needed(applied.plan_text) if self._choice.dry_run or self._choice.yes else ""
         for warning in applied.warnings:
-            if f"warning {warning}" not in f"{page}\n{self._seen}":
+            if (line := needed(f"warning {warning}")) and line not in f"{page}\n{self._seen}":
                 self._console.message(f"warning: {warning}")
         if page:
             plan_text.print_to_stderr(self._console, page, applied.left_out, self._full_diff_command(applied))

@@ -116,7 +116,7 @@ def _wait_until_connected(console: session.Session, client: api_client.Client, s
                     f"the server {server} is not connected",
                     hint=f"start it with `tiercast server install --now` or `tiercast server run` on {server}",
                 )
-            console.progress(f"waiting for {server} to connect")
+            console.transient(f"waiting for {server} to connect")
             console.sleep(in_steps.POLL_S)
     except api_client.ProblemError as error:
         if error.problem.code != errors.NotFoundError.code:

@@ -1,5 +1,6 @@
 """Shows the plan of a change, and asks the user to confirm it."""
 
+import re
 from typing import Any
 
 import msgspec
@@ -31,6 +32,11 @@ class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):
     form: str
     step: int | None = None
     strand: tuple[str, ...] = ()
+    edits_active: bool = False
+    """Whether the command has built the document from the active one, so that it undoes nothing by accident."""
+
+    def without_needless_warnings(self, text: str) -> str:
+        return re.sub(r"(?m)^warning undoes: .*\n?", "", text) if self.edits_active else text
 
     @property
     def removal_limit(self) -> int:
@@ -95,7 +101,7 @@ def confirm_plan(
     """Print the plan, and return whether the user confirms it. The user is not asked if nothing changes. Raises
     `RefusedError` if a change rule rejects the change.
     """
-    plan_text.print_to_stderr(console, planned.text, planned.left_out, whole)
+    plan_text.print_to_stderr(console, choice.without_needless_warnings(planned.text), planned.left_out, whole)
     if planned.findings:
         console.message(findings.lines(planned.findings, {}))
     if planned.verdict == "unchanged" and not (planned.forecast and planned.forecast.early):

@@ -32,7 +32,8 @@ def test_each_new_server_gets_a_coordinator_and_a_web_role_once_it_is_connected(
         msgspec.structs.replace(fake_mic.DESCRIBED, server=offline),
         fake_mic.DESCRIBED,
     ]
-    assert cli.run("apply", "--add-coordinators", NEW, "--yes").exit == 0
+    done = cli.run("apply", "--add-coordinators", NEW, "--yes")
+    assert (done.exit, "to connect" in done.stderr) == (0, False)  # a log would get the line at every poll
     (request,) = applied(cli)
     assert request.if_revision == REVISION
     placed = yaml.safe_load(request.source.files[0].text)["structure"]["central"]
@@ -101,6 +102,21 @@ def test_the_remaining_coordinator_keeps_every_core_role(three, removed, left):
 def test_a_bad_removal_changes_nothing(three, words):
     assert three.run("apply", "--yes", "--remove-coordinators", *words).exit == 64
     assert applied(three) == []
+
+
+@pytest.mark.parametrize("words", [["--yes"], ["--dry-run"], []])
+@pytest.mark.parametrize("is_in_plan", [False, True])
+def test_only_a_file_is_warned_of_undoing_the_growth(three, tmp_path, words, is_in_plan):
+    warnings = ("undoes: revision 3 would be undone: roles.mic2", "replace: this change replaces a rollout")
+    text = "".join(f"warning {one}\n" for one in warnings if is_in_plan) + "stop mic2\n"
+    three.system.answers[Verb.PLAN] = msgspec.structs.replace(fake_mic.PLANNED, text=text)
+    three.system.answers[Verb.APPLY] = msgspec.structs.replace(
+        fake_mic.GOOD[Verb.APPLY], plan_text=text, warnings=warnings
+    )
+    (file := tmp_path / "old.yaml").write_text(document_text.yaml_text(mic_world.basic()))
+    for source, count in ((["--remove-coordinators", "c2,c3"], 0), ([str(file)], 1)):
+        done = three.run("apply", *source, *words, typed="y\n")
+        assert (done.exit, done.stderr.count("undoes:"), done.stderr.count("replace:")) == (0, count, 1)
 
 
 def test_a_removal_keeps_a_written_document(three):
