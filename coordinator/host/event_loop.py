@@ -60,6 +60,8 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
 def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log an exception that has reached the event loop, and count it if it comes from a connection."""
     error, listener = context.get("exception"), context.get(connection_errors.LISTENER)
+    if isinstance(error, asyncio.InvalidStateError) and "set_result" in context["message"]:
+        return  # anyio wakes a cancelled wait if its Unix socket becomes ready in the same iteration, and loses nothing
     if error is None or not (listener or "protocol" in context):
         loop.default_exception_handler(context)
         return

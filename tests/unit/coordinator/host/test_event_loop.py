@@ -1,10 +1,16 @@
 """What server processes set once for themselves."""
 
+import asyncio  # noqa: TID251 the loops under test are asyncio's
+import operator
 import platform
+import socket
 import subprocess
 import sys
 
+import anyio.abc
 import pytest
+
+from coordinator.host import event_loop
 
 _COUNTED = """
 import os
@@ -36,3 +42,24 @@ def test_buffers_for_records_of_tls_are_reused() -> None:
     before, after = map(int, counted.stdout.split())
     assert before >= 1000
     assert after < 100
+
+
+@pytest.mark.parametrize("factory", [asyncio.new_event_loop, event_loop.factory()])
+def test_a_read_that_is_cancelled_as_data_arrives_logs_no_error(factory, caplog):
+    async def race():
+        loop, (near, far) = asyncio.get_running_loop(), socket.socketpair()
+        loop.set_exception_handler(event_loop.handle_exception)
+        with far:
+            async with await anyio.abc.UNIXSocketStream.from_socket(near) as stream:
+                for call in (operator.call, loop.call_soon):  # the loops poll at different points of an iteration
+                    reading = asyncio.create_task(stream.receive())
+                    await anyio.wait_all_tasks_blocked()
+                    far.send(b"x")
+                    call(reading.cancel)
+                    await asyncio.wait([reading])
+                    assert await stream.receive() == b"x"
+        loop.call_soon(loop.create_future().result)  # another error of the same type is still logged
+        await anyio.wait_all_tasks_blocked()
+
+    anyio.run(race, backend_options={"loop_factory": factory})
+    assert ["set_result" in record.getMessage() for record in caplog.records] == [False]
