@@ -16,7 +16,7 @@ from tiercast.connection import api_client, contexts, https, key_requests
 
 BRANCH = ("n1", "n2")
 SHOP_PORT = 8000
-ETCD_PORT = 2379
+ETCD_PORT = 2479  # with `--etcd`, the members of etcd listen on 2379 on the same machines
 SHOP = f"""
 import http.server, sys
 class Handler(http.server.BaseHTTPRequestHandler):
