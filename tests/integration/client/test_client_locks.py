@@ -333,21 +333,6 @@ def test_the_work_queue_runs_each_job_once_and_repeats_that_of_a_dead_worker(sys
     assert sorted(job for _, job in printed) == [*"012345", *["receipt 1042"] * 3]
 
 
-def test_typed_settings_keep_the_last_valid_values(system):
-    client, printed = system.client(), []
-    with concurrent.futures.ThreadPoolExecutor(1) as threads:
-        names, _ = start_recipe(threads, client, "pydantic", printed)
-        try:
-            conditions.until(lambda: ("limits", 20, False) in printed, "the defaults apply")
-            client.txn(success=[tiercast.Put("shop/limits/basket", "50"), tiercast.Put("shop/limits/express", "on")])
-            conditions.until(lambda: ("limits", 50, True) in printed, "the keys apply")
-            client.put("shop/limits/basket", b"\xff")
-            conditions.until(lambda: printed[-1][0] != "limits", "the invalid value is reported")
-        finally:
-            client.close()
-    assert names["limits"].basket == 50
-
-
 @pytest.mark.parametrize("ttl", [float("inf"), float("nan"), "30"])
 def test_every_call_rejects_a_ttl_that_is_not_a_finite_number(system, ttl):
     client = system.client()

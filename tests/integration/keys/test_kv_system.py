@@ -308,10 +308,11 @@ def test_the_example_follows_keys_by_http_from_their_present_values_on(pair: Pai
 
 def test_programs_see_their_servers_view_with_every_parent_away(pair: Pair) -> None:
     here = ("watch", "--local", "--once", "--dir", str(pair.world.directory("n1")))
-    seen = "revision 2: icn1, follow"
+    revision = pair.good("show", "active", "-o", "name").strip()
+    seen = f"revision {revision}: icn1, follow"
     clusters.until(lambda: seen in pair.log("follow"), lambda: f"the program has looked: {pair.log('follow')}")
     pair.world.cut_power(["c1"])
-    assert pair.good(*here).startswith("revision 2 ")
+    assert pair.good(*here).startswith(f"revision {revision} ")
     reported = pair.log("follow").count(seen)
     shell = pair.world.shells.pop("n1")
     shell.kill()
