@@ -14,7 +14,7 @@ import logging
 import math
 import os
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
@@ -87,11 +87,6 @@ class _Asyncio:
                 if (left_s := deadline - loop.time()) <= 0:
                     raise
             await asyncio.sleep(min(next(pauses_s), left_s))
-
-    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
-        with contextlib.suppress(socket.gaierror):
-            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
 _ASYNCIO = _Asyncio()

@@ -190,7 +190,7 @@ def _close_all(idle: Mapping[Server, collections.deque[Connection]]) -> None:
 async def _connect(runtime: runtimes.Runtime, server: Server, timeout_s: float) -> socket.socket:
     """Return a non-blocking TCP connection to the first address of a host that accepts it."""
     failure = OSError("the host has no address")
-    for family, kind, protocol, _, address in await runtime.resolve(*server):
+    for family, kind, protocol, _, address in await runtimes.resolve(runtime, *server):
         with contextlib.ExitStack() as on_failure:
             try:
                 connection = on_failure.enter_context(ownership.register(socket.socket(family, kind, protocol)))

@@ -8,7 +8,7 @@ import math
 import socket
 import time
 import types
-from collections.abc import Awaitable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Coroutine, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from tiercast.connection.portable import runtimes
@@ -41,10 +41,6 @@ class Lanes(Generic[_T]):
 
     async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
         await _suspend(_Wait(connection, math.inf if timeout_s is None else time.monotonic() + timeout_s, write))
-
-    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
-        addresses: Sequence[tuple[Any, ...]] = await _suspend(self._runtime.resolve(host, port))
-        return addresses
 
     async def run(self, lane: Coroutine[Any, Any, _T | None], error: Exception | None = None) -> _T | None:
         """Run a coroutine until it waits for a socket or ends. Return its result, or raise its error."""

@@ -6,6 +6,8 @@ import contextlib
 import functools
 import json
 import os
+import socket
+import threading
 
 import anyio.to_thread
 import msgspec
@@ -380,6 +382,26 @@ async def test_a_frozen_web_role_is_passed_over_without_a_timeout(three, monkeyp
         answer = await (anyio.to_thread.run_sync(client.call, ask) if is_blocking else client.send(aio._ASYNCIO, ask))
     assert (answer.place, answer.is_repeated, len(b.mic.calls)) == (b.url, is_connected, 1)
     assert client.addresses.in_order()[0] == known_addresses.parse(b.url)
+
+
+@pytest.mark.parametrize("is_blocking", [False, True], ids=["asyncio", "blocking"])
+async def test_a_name_whose_lookup_is_silent_is_passed_over(three, monkeypatch, is_blocking):
+    cluster, a, _, _ = three
+    may_end, look_up = threading.Event(), socket.getaddrinfo
+
+    def look_up_silently(host, *arguments, flags=0, **options):
+        if host == "silent.test" and not flags:
+            may_end.wait()
+            raise socket.gaierror
+        return look_up(host, *arguments, flags=flags, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up_silently)
+    contexts.write_context(cluster.place, "test", ["https://silent.test:8443", a.url], cluster.ca.ca_pem, "token")
+    with contextlib.closing(cluster.client()) as client, contextlib.ExitStack() as stack:
+        stack.callback(may_end.set)
+        answer = await (anyio.to_thread.run_sync(client.call, PUT) if is_blocking else client.send(aio._ASYNCIO, PUT))
+    assert (answer.place, len(a.mic.calls)) == (a.url, 1)
+    assert client.addresses.in_order()[-1] == ("silent.test", 8443)
 
 
 async def test_an_own_address_that_returns_is_used_while_a_learned_one_is_silent(three, monkeypatch):

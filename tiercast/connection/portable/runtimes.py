@@ -17,7 +17,6 @@ from typing import Any, Protocol, TypeVar, cast
 from . import ownership, threads
 
 INTERRUPT_S = 0.5  # the longest time until a blocking wait notices `Limited.interrupt`
-_RESOLVE_S = 0.005  # between checks of a name lookup that runs in a thread
 _T = TypeVar("_T")
 _RECEIVE_BYTES = 64 * 1024  # for a much larger buffer, the C library maps new memory in every call
 
@@ -29,9 +28,6 @@ class Runtime(Protocol):
 
     async def wait(self, connection: socket.socket, timeout_s: float | None, *, write: bool = False) -> None:
         """Wait until a socket is readable, or writable. Raises `TimeoutError` after `timeout_s` seconds."""
-
-    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
-        """Return the result of `socket.getaddrinfo` for a TCP connection."""
 
 
 class Blocking:
@@ -53,9 +49,6 @@ class Blocking:
             raise ConnectionError("the connection belongs to another process")
         if not is_ready:
             raise TimeoutError("timed out")
-
-    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
 BLOCKING = Blocking()
@@ -97,28 +90,6 @@ class Limited:
             left_s -= step_s
         return await self.runtime.wait(connection, left_s, write=write)
 
-    async def resolve(self, host: str, port: int) -> Sequence[tuple[Any, ...]]:
-        """Look up a name in a thread, because `getaddrinfo` has no timeout."""
-        with contextlib.suppress(socket.gaierror):
-            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        results: list[Sequence[tuple[Any, ...]] | Exception] = []
-
-        def look_up() -> None:
-            try:
-                results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-            except (OSError, UnicodeError) as error:
-                results.append(error)
-
-        owner, is_started = ownership.Owner(), threads.start_optional("connect", look_up)
-        while not results:
-            if not is_started or owner.is_inherited:
-                look_up()
-                break
-            await self.sleep(_RESOLVE_S)
-        if isinstance(results[0], Exception):
-            raise results[0]
-        return results[0]
-
 
 def is_blocking(runtime: Runtime) -> bool:
     """Return whether a runtime's waits block the thread."""
@@ -148,6 +119,34 @@ def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
         return cast("_T", end.value)
     coroutine.close()
     raise AssertionError("a blocking call has tried to wait for an event loop")
+
+
+async def resolve(runtime: Runtime, host: str, port: int) -> Sequence[tuple[Any, ...]]:
+    """Return the result of `socket.getaddrinfo` for a TCP connection.
+
+    A thread looks a name up while the caller waits for a socket, so a silent DNS server is like any silent server.
+    """
+    with contextlib.suppress(socket.gaierror):
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    results: list[Sequence[tuple[Any, ...]] | Exception] = []
+    waiting, waking = map(ownership.register, socket.socketpair())
+
+    def look_up() -> None:
+        try:
+            results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except Exception as error:  # noqa: BLE001 the caller raises it
+            results.append(error)
+        with contextlib.suppress(OSError), waking:
+            waking.shutdown(socket.SHUT_WR)  # a forked process may have a copy of the socket
+
+    with waiting:
+        if not threads.start_optional("connect", look_up):
+            look_up()
+        while not results:
+            await runtime.wait(waiting, None)
+    if isinstance(results[0], Exception):
+        raise results[0]
+    return results[0]
 
 
 async def send_all(runtime: Runtime, connection: socket.socket, data: bytes, timeout_s: float | None) -> None:
