@@ -204,7 +204,9 @@ def disconnect_children(below: publisher.Publisher, reason: str) -> tuple[publis
 def to_role_error(problem: errors.TiercastError | OSError, place: str) -> role.RoleRefusedError:
     """Convert an error during a role's start-up into a `RoleRefusedError` with a stable code."""
     match problem:
-        case errors.InUseError() | OSError(errno=errno.EADDRINUSE):
+        case errors.InUseError():  # a port or the store's directory
+            return role.RoleRefusedError("port_taken", problem.message)
+        case OSError(errno=errno.EADDRINUSE):
             return role.RoleRefusedError("port_taken", f"{place} is already in use by another program")
         case errors.UnreachableError() | OSError(errno=errno.EADDRNOTAVAIL):
             return role.RoleRefusedError("no_address", f"{place} is not an address of this machine")

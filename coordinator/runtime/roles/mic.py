@@ -263,23 +263,24 @@ class MicRole:
         self._over = True
         if self._loading is not None:
             self._loading.cancel()
-        async with (
-            self._campaign_lock
-        ):  # a MIC that is becoming active finishes that first, and none becomes active after it
-            running, self._running = self._running, None
-        if running is not None and running.mic.step_down_reason is None and not running.driver.failed.done():
-            await running.mic.drain()
-            running.driver.act(
-                server_state.disconnect_children(running.mic.ctx.master.publisher, "the coordinator is stopping")
-            )
-        if self._passing is not None:
-            await self._passing.drain()
         with anyio.CancelScope(shield=True):
-            await self._stop_listening("the coordinator is stopping")
-            if running is not None and running.mic.ctx.leadership is not None:
-                await _release_leadership(running.mic.ctx.leadership)
-            if self._store is not None:
-                await self._store.close()
+            async with self._campaign_lock:  # a campaign finishes first, and none begins afterwards
+                running, self._running = self._running, None
+        try:
+            if running is not None and running.mic.step_down_reason is None and not running.driver.failed.done():
+                await running.mic.drain()
+                running.driver.act(
+                    server_state.disconnect_children(running.mic.ctx.master.publisher, "the coordinator is stopping")
+                )
+            if self._passing is not None:
+                await self._passing.drain()
+        finally:  # a store that stayed open would lock out every later instance in this process
+            with anyio.CancelScope(shield=True):
+                await self._stop_listening("the coordinator is stopping")
+                if running is not None and running.mic.ctx.leadership is not None:
+                    await _release_leadership(running.mic.ctx.leadership)
+                if self._store is not None:
+                    await self._store.close()
 
     def report(self) -> role.Report:
         report = self._report_leadership()

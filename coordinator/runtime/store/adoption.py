@@ -57,7 +57,9 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             renewed := server_state.with_current_certificate(local_state, result.trust, ground.clock)
         ) is not local_state:
             renewed.identity.replace(local_state.root)
-        state = revision_jump.apply_jump(with_puts(result.state, puts), ground.clock.wall())
+        # An unfinished move would hand the new member over to the lost ones.
+        deletes = (commands.delete(keys.MOVE),) if into is None else ()
+        state = revision_jump.apply_jump(with_puts(result.state, (*puts, *deletes)), ground.clock.wall())
         if into is None:
             text = _create_raft_store(ground, local_state, result, state)
         else:

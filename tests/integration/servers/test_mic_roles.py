@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import anyio
 import anyio.abc
+import anyio.to_thread
 import msgspec
 import pytest
 from cryptography import x509
@@ -19,16 +20,21 @@ from coordinator import names, role
 from coordinator.config import core_params, model
 from coordinator.hop import credentials, driver
 from coordinator.host import disk
+from coordinator.mic.state import keys, moves
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
-from coordinator.runtime import types
+from coordinator.runtime import server_state, types
 from coordinator.runtime.relay import ic
 from coordinator.runtime.roles import dc, mic, ws
 from coordinator.runtime.server_commands import bootstrap
+from coordinator.runtime.store import adoption, handover, recovery
+from coordinator.store import commands
+from coordinator.store.backends.raft.disk import files
 from coordinator.trust import authority, certificates, signing, tls
 from tests.support import builders, mic_world
+from tiercast import errors
 from tiercast.api import base
 from tiercast.common import clock, settings
 
@@ -299,6 +305,28 @@ def test_a_mic_that_comes_back_goes_on_where_it_was_and_a_lost_store_is_served_r
     anyio.run(main)
 
 
+def test_a_recovered_store_does_not_resume_an_unfinished_move_to_the_lost_members(tmp_path):
+    members = tuple(f"{str(n) * 16}/{str(n) * 16}/127.0.21.{n}" for n in (1, 2, 3))
+    unfinished = commands.put(keys.MOVE, msgspec.msgpack.encode(moves.StoreMove(members, (), decided=True)))
+
+    def recover(directory):
+        env = handover.StoreEnv(settings.ServerDirectoryLayout(directory), CLOCK, RANDOM)
+        found = recovery.find_newest_config(env, None, supersede=True)
+        state = adoption.with_puts(found.state, (unfinished,))
+        adoption.adopt(env, msgspec.structs.replace(found, state=state, coordinators=()))
+
+    async def main() -> None:
+        async with first_server(tmp_path) as (c1, _):
+            async with c1.running("mic1", mic.MicRole(), core_params.MicParams()):
+                pass
+            await anyio.to_thread.run_sync(recover, c1.directory)
+            async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as recovered:
+                await mic_world.until(lambda: recovered.report().health is role.Health.HEALTHY)
+                assert len(recovered._store.member_ids) == 1
+
+    anyio.run(main)
+
+
 def test_a_store_that_loads_slowly_is_opened_once_and_can_be_stopped_meanwhile(tmp_path, monkeypatch):
     monkeypatch.setattr(mic, "START_S", 0.0)
     open_store = mic.engine.open_store
@@ -322,6 +350,32 @@ def test_a_store_that_loads_slowly_is_opened_once_and_can_be_stopped_meanwhile(t
                 loaded.set()
                 await mic_world.until(lambda: slow.report().health is role.Health.HEALTHY)
         assert len(attempts) == 2
+
+    anyio.run(main)
+
+
+def test_a_stop_that_runs_out_of_time_during_a_campaign_still_closes_the_store(tmp_path, monkeypatch):
+    monkeypatch.setattr(mic, "START_S", 0.0)
+
+    async def main() -> None:
+        campaigns, may_continue = anyio.Event(), anyio.Event()
+
+        async def campaign_slowly():
+            campaigns.set()
+            await may_continue.wait()
+
+        async with first_server(tmp_path) as (c1, _):
+            abandoned = mic.MicRole()
+            abandoned._campaign = campaign_slowly
+            await abandoned.start(core_params.MicParams(), c1.context("mic1", []))
+            await campaigns.wait()
+            with pytest.raises(errors.InUseError) as in_use:
+                files.DiskFiles(c1.directory / "store")
+            assert "is using the store" in server_state.to_role_error(in_use.value, f"{C1}:7401").detail
+            with anyio.move_on_after(0):
+                may_continue.set()
+                await abandoned.stop()
+            files.DiskFiles(c1.directory / "store").close()
 
     anyio.run(main)
 
