@@ -358,7 +358,10 @@ def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_
     with socket.create_server((ADDRESSES["north-a"], 8081)):
         world.client.put("flags/port", "8081")
         conditions.until(
-            lambda: "but the command exited with code 1" in world.run("status").out, "status has a problem"
+            lambda: "but the command exited with code 1" in world.run("status").out,
+            "status has a problem",
+            conditions.EFFECT_S + 120,  # the script's 100 attempts and two of the role's checks come first
+            pause_s=1,
         )
         world.client.put("flags/port", "8080")
     template = "{{ key('flags/note', 'none') }} {{ services('shop', site='north') | length }}"

@@ -313,8 +313,10 @@ def test_recovery_from_a_lost_majority_gives_one_member_with_every_acknowledged_
         shutil.rmtree(trio.world.directory(name))
     clusters.until(lambda: trio.mics().get("c1") != "active", lambda: f"no majority: {trio.mics()}")
     trio.document("one-mic.yaml", "alone", "c1")
+    # The page describes this command in words, for a system that has a document.
+    with_document = store_page.Line("", ("apply", "one-mic.yaml", "--strand", "c2,c3"))
     trio.operator.types(
-        store_page.block("reports that c2 and c3 did not respond") + store_page.block("one-mic.yaml --strand"),
+        (*store_page.block("reports that c2 and c3 did not respond"), with_document),
         lambda: trio.mics().get("c1") == "active" and clusters.mic_answers(trio.world),
     )
     found = trio.operator.outputs["store recover"]
