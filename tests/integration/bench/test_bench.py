@@ -72,7 +72,8 @@ def test_every_agent_of_a_short_run_gets_every_document_and_is_counted_by_its_ac
     assert len(ours) == 2 * REVISIONS
     for one in ours:
         assert (one.acks, one.agents, one.mode) == (AGENTS, AGENTS, "propagation")
-        assert 0 < one.publish_ms < one.payload_ms <= one.convergence_ms
+        # The publisher may be descheduled before it reads its clock, while the agents already receive the document.
+        assert 0 < min(one.publish_ms, one.payload_ms) <= max(one.publish_ms, one.payload_ms) <= one.convergence_ms
         assert {p.role for p in one.processes} == {"publisher", "ic", "agents"}
         assert sum(p.role == "ic" for p in one.processes) == SITES
         assert all(p.rss_bytes > 0 for p in one.processes)
