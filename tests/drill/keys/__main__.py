@@ -23,7 +23,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.drill.keys", description=__doc__)
     parser.add_argument("--seconds", type=float, default=120.0, help="the least time for which the programs run")
     parser.add_argument("--seed", type=int, default=seeds.draw(), help="the default is a new seed")
-    parser.add_argument("--short", action="store_true", help="leave out the operator's procedures and most commands")
+    parser.add_argument("--short", action="store_true", help="pause between rounds, and omit procedures and commands")
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
     parser.add_argument(
         "--program",

@@ -27,6 +27,8 @@ LIST_GRACE_S = 20.0
 REVERTED = "settings/0"
 SHORT_COMMANDS = ("kill the coordinator", "cut off the coordinator")
 """A short drill writes a typo and rewinds a folder only after these faults, because each command starts a process."""
+SHORT_PAUSE_S = 1.0
+"""In a short drill, a workload pauses for up to this time between rounds. Otherwise the programs occupy two cores."""
 SHOWN = 3  # violations of one check
 
 
@@ -83,6 +85,7 @@ class Drill:
         for name, (machine, server) in PROGRAMS.items():
             settings = {"name": name, "server": server, "seed": self.seed, "folder": str(self.folder)}
             settings |= {"directory": str(world.directory(server)), "document": str(self.system.document)}
+            settings["pause_s"] = SHORT_PAUSE_S if self.is_short else 0
             settings["token"] = self.system.add_account(name) if self.system.is_current else ""
             (file := self.folder / f"{name}.json").write_text(json.dumps(settings), encoding="utf-8")
             source = pathlib.Path(__file__).with_name("program.py")

@@ -39,6 +39,7 @@ class Program:
         """If the system keeps histories, a client whose account has the program's name."""
         self.local = self.new_local(settings["directory"])
         self.directory = settings["directory"]
+        self._pause_s = settings["pause_s"]
         self.rounds, self.outages, self.violations, self.resting = {}, 0, [], set()
         self.written_revision = self.watched_revision = 0
         self._folder = pathlib.Path(settings["folder"])
@@ -93,6 +94,8 @@ class Program:
             try:
                 await workload(self)
                 self.rounds[name] += 1
+                if self._pause_s:
+                    await self.sleep(self.random.uniform(0, self._pause_s))
             except Exception as error:  # noqa: BLE001 the drill reports every other failure
                 if not (isinstance(error, tiercast.TiercastError) and transport.is_temporary(error)):
                     self.report_failure(name, error)
