@@ -108,10 +108,9 @@ def list_people(domain: str, form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{PEOPLE}?{urllib.parse.urlencode({'domain': domain})}"))
     result = answer.as_(people.PeopleView).people
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(f"{item.name}@{item.domain}" for item in result))
     elif result:
         wide = form == "wide"
@@ -362,8 +361,7 @@ def renew(folder: str, form: str) -> int:
         )
     answer = console.client().call(api_client.post(f"{TOKENS}/{identifier}/renew", b"", console.random.token(16)))
     renewed = answer.as_(people.TokenView)
-    if (structured := printing.format_structured(form, answer.body)) is not None:
-        console.say(structured)
+    printing.print_structured(console, form, answer.body)
     console.message(f"token {renewed.id} of {renewed.name} is valid until {printing.format_time(renewed.expires)}")
     return exits.Exit.OK
 
@@ -377,9 +375,7 @@ def _renew_with_certificate(console: session.Session, folder: pathlib.Path, form
     answer = client.call(api_client.post(f"{TOKENS}/renew", body, console.random.token(16)))
     renewed = answer.as_(people.Renewed)
     program_files.replace(folder, renewed)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    printing.print_structured(console, form, answer.body)
     console.message(f"token {renewed.id} and its certificate are valid until {printing.format_time(renewed.expires)}")
     return exits.Exit.OK
 
@@ -395,10 +391,9 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
     query = urllib.parse.urlencode({"domain": domain, "person": name or ""})
     answer = console.client().call(api_client.Ask(path=f"{TOKENS}?{query}"))
     result = answer.as_(people.TokensView).tokens
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(item.id for item in result))
     elif result:
         wide = form == "wide"
@@ -456,9 +451,7 @@ def print_change_result(console: session.Session, answer: api_client.Answer, for
     """Print the coordinator's description of a completed change on stderr, and return exit code 0. If `form` is
     JSON or YAML, also print the whole response on stdout.
     """
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    printing.print_structured(console, form, answer.body)
     console.message(answer.as_(people.Done).detail)
     return exits.Exit.OK
 

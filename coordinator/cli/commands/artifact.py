@@ -155,9 +155,7 @@ def status(name: str, form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}"))
     view = answer.as_(artifacts.ArtifactStatus)
-    if (structured := printing.format_structured(form, answer.body)) is not None:
-        console.say(structured)
-    else:
+    if not printing.print_structured(console, form, answer.body):
         console.say(artifact_text.headline(view.artifact))
         console.say_coloured(
             artifact_text.sites(view.sites) if view.sites else ["no role runs this artifact or is waiting for it"]

@@ -45,8 +45,7 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
             console.message("nothing was changed")
             return exits.Exit.OK
         response = _request_compat_mode(console, mode, dry_run=False)
-    if (structured := printing.format_structured(form, response.body)) is not None:
-        console.say(structured)
+    printing.print_structured(console, form, response.body)
     if not result.changed:
         console.message(f"the compatibility mode is already {mode}")
     else:

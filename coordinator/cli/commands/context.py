@@ -23,10 +23,7 @@ def whoami(form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.ADMIN}/whoami"))
     account = answer.as_(base.Who)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    else:
+    if not printing.print_structured(console, form, answer.body):
         console.say(account.name if form == "name" else _describe_account(account))
         if account.first and form == "table":
             console.message(
@@ -63,10 +60,9 @@ def list_contexts(form: str) -> int:
         | ({"learned": list(item.learned_servers)} if item.learned_servers else {})
         for name, item in sorted(known.contexts.items())
     ]
-    structured = printing.format_structured(form, msgspec.json.encode(plain))
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, msgspec.json.encode(plain)):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(sorted(known.contexts)))
     else:
         rows = [

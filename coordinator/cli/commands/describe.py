@@ -32,10 +32,9 @@ def describe(name: str, form: str) -> int:
     """
     console = session.current()
     answer, is_server = _fetch_server_or_role(console.client(), name)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif is_server:
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if is_server:
         console.say_coloured(list(_server_lines(console, answer.as_(base.Described))))
     else:
         role = answer.as_(programs.RoleDescribed)

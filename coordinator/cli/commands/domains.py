@@ -68,10 +68,9 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     console = session.current()
     answer = _read_local_copy(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
     result = answer.as_(people.DomainsView).domains
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(item.domain for item in result))
     else:
         head = ("DOMAIN", "FQDN", "SITES", "ACCOUNTS", "ADMINISTRATORS", "ENTITIES")
@@ -235,10 +234,7 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
     body = b'{"file":' + data.strip() + b"," + flags + b"}"
     answer = client.call(api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16)))
     done = answer.as_(people.Imported)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    else:
+    if not printing.print_structured(console, form, answer.body):
         for line in _import_result_lines(done):
             console.say(line)
     return exits.Exit.CONFLICT if done.conflicts and not replace else exits.Exit.OK

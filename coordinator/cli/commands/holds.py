@@ -145,9 +145,7 @@ def _send(console: session.Session, form: str, verb: str, request: dict[str, Any
     body = msgspec.json.encode(request)
     path = f"{api_client.CFG}/{urllib.parse.quote(verb)}"
     answer = console.client().call(api_client.post(path, body, console.random.token(16)))
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    printing.print_structured(console, form, answer.body)
     result = answer.as_(holds.Holds)
     console.message(line + _describe_end(result.holds, request))
     if result.unreached:
@@ -179,10 +177,9 @@ def _print_holds(console: session.Session, form: str, kind: str, site: str = "")
         one for one in answer.as_(holds.Holds).holds if one.kind == kind and name_lists.passes_filter(site, one.site)
     ]
     empty_list.report_unknown_names(console, console.client(), selection.Selector(site=site))
-    structured = printing.format_structured(form, msgspec.json.encode({"holds": matching}))
-    if structured is not None:
-        console.say(structured)
-    elif matching:
+    if printing.print_structured(console, form, msgspec.json.encode({"holds": matching})):
+        return exits.Exit.OK
+    if matching:
         rows = [
             (
                 one.kind,

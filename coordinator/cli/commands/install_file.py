@@ -42,8 +42,7 @@ def write(console: session.Session, client: api_client.Client, files: Mapping[st
                 console.say(command)
     except OSError as error:
         raise errors.UsageError(f"the file cannot be written: {redaction.reason(error)}") from error
-    if (structured := printing.format_structured(form, msgspec.json.encode({"files": results}))) is not None:
-        console.say(structured)
+    printing.print_structured(console, form, msgspec.json.encode({"files": results}))
     return exits.Exit.OK
 
 

@@ -228,10 +228,9 @@ def list_lines(form: str, *, every: bool) -> int:
         api_client.Ask(path=f"{TOKENS}?{urllib.parse.urlencode({'all': str(every).lower()})}")
     )
     result = answer.as_(servers.Lines)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(item.id for item in result.lines))
     elif result.lines:
         console.say_coloured(printing.table(HEAD, [_row(item) for item in result.lines]))
@@ -363,9 +362,7 @@ def _send_membership_change(
     """
     ask = api_client.post(path, msgspec.json.encode(body), console.random.token(16))
     answer = (client or console.client()).call(ask)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    if printing.print_structured(console, form, answer.body):
         return None
     membership = answer.as_(servers.Seat)
     if form == "name":

@@ -28,10 +28,9 @@ def sites(form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/status"))
     view = answer.as_(base.StatusView)
-    structured = printing.format_structured(form, bytes(answer.as_(dict[str, msgspec.Raw])["sites"]))
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, bytes(answer.as_(dict[str, msgspec.Raw])["sites"])):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(item.site for item in view.sites))
     else:
         rows = [

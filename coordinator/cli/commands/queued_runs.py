@@ -15,10 +15,9 @@ _NONE = "no run of the selected jobs is queued"
 
 def show(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int:
     """Print the queued runs of the jobs in `rows`."""
-    structured = printing.format_structured(form, msgspec.json.encode({"jobs": rows}))
-    if structured is not None:
-        console.say(structured)
-    elif not rows:
+    if printing.print_structured(console, form, msgspec.json.encode({"jobs": rows})):
+        return exits.Exit.OK
+    if not rows:
         console.message(_NONE)
     elif form == "name":
         console.say("\n".join(row.role for row in rows))
@@ -40,10 +39,9 @@ def cancel(console: session.Session, rows: Sequence[api.JobRow], form: str) -> i
         request = api.CancelRuns(roles=tuple(roles[start : start + api.BATCH]))
         ask = api_client.post(CANCEL, msgspec.json.encode(request), console.random.token(16))
         runs += client.call(ask).as_(api.RunsView).runs
-    structured = printing.format_structured(form, msgspec.json.encode(api.RunsView(tuple(runs))))
-    if structured is not None:
-        console.say(structured)
-    elif not runs:
+    if printing.print_structured(console, form, msgspec.json.encode(api.RunsView(tuple(runs)))):
+        return exits.Exit.OK
+    if not runs:
         console.message(_NONE)
     elif form == "name":
         console.say("\n".join(run.role for run in runs))

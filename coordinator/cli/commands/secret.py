@@ -152,7 +152,7 @@ def _wait_for_rollout(
 ) -> int:
     """Wait for the rollout of new values, if there is one, and return the exit code."""
     if applied is None:
-        _print_structured(console, choice.form, answer)
+        printing.print_structured(console, choice.form, answer.body)
         return exits.Exit.OK
     if not (is_reviewed or choice.dry_run):  # a dry run prints the whole plan
         _print_forecast(console, applied.forecast)
@@ -162,7 +162,7 @@ def _wait_for_rollout(
         if api_client.code_of(problem) != errors.NotAllowedError.code:
             raise
         console.message("cannot wait for the rollout, because this token lacks the scope cfg:r")
-        _print_structured(console, choice.form, answer)
+        printing.print_structured(console, choice.form, answer.body)
         return exits.Exit.OK
 
 
@@ -262,7 +262,7 @@ def list_(prefix: str, form: str) -> int:
     console = session.current()
     answer = _query(console, "", prefix)
     listed = answer.as_(secrets.Listing).secrets
-    if _print_structured(console, form, answer):
+    if printing.print_structured(console, form, answer.body):
         return exits.Exit.OK
     if not listed:
         console.message(
@@ -297,7 +297,7 @@ def status(prefix: str, form: str) -> int:
     console = session.current()
     answer = _query(console, "/status", prefix)
     uses = answer.as_(secrets.Status).uses
-    if _print_structured(console, form, answer):
+    if printing.print_structured(console, form, answer.body):
         return exits.Exit.OK
     if not uses:
         console.message("no role uses a secret" + (f" whose name begins with {prefix}" if prefix else ""))
@@ -346,11 +346,3 @@ def _post(console: session.Session, action: str, request: dict[str, Any]) -> api
 def _query(console: session.Session, path: str, prefix: str) -> api_client.Answer:
     query = urllib.parse.urlencode({"prefix": prefix})
     return console.client().call(api_client.Ask(path=f"{SECRETS}{path}?{query}"))
-
-
-def _print_structured(console: session.Session, form: str, answer: api_client.Answer) -> bool:
-    """Print the response if the output format is JSON or YAML, and return whether it was printed."""
-    text = printing.format_structured(form, answer.body)
-    if text is not None:
-        console.say(text)
-    return text is not None

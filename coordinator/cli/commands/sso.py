@@ -161,9 +161,7 @@ def show(form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=SSO))
     current = answer.as_(api.SettingsView)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    if printing.print_structured(console, form, answer.body):
         return exits.Exit.OK
     facts = {
         "issuer": current.issuer,

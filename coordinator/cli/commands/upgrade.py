@@ -273,8 +273,7 @@ def status(form: str, *, every: bool) -> int:
     """Show which version each server runs, and which worker processes are still old."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=PATH))
-    if (structured := printing.format_structured(form, answer.body)) is not None:
-        console.say(structured)
+    if printing.print_structured(console, form, answer.body):
         return exits.Exit.OK
     current = answer.as_(upgrades.UpgradeView)
     states = collections.Counter(map(_state, current.servers))

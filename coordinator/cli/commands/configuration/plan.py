@@ -64,10 +64,7 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     application = rollout.get("application", "")
     answer = request_plan(client, document_source, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
-    structured = printing.format_structured(wanted.form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    else:
+    if not printing.print_structured(console, wanted.form, answer.body):
         plan_text.print_plan(
             console,
             planned.text,

@@ -59,9 +59,7 @@ def show(
     if migration is not None:
         listed = listed_steps.to_api_steps(migration, full=True)
         data = msgspec.Raw(msgspec.json.encode({**msgspec.json.decode(data), "steps": listed}))
-    structured = printing.format_structured(form, data)
-    if structured is not None:
-        shown.say(structured)
+    if printing.print_structured(shown, form, data):
         return change_plan.verdict if migration is None else STEPS
     page = (
         rendering.render_plan_with_omissions(change_plan, full=not again)

@@ -68,10 +68,9 @@ def history(  # noqa: PLR0913 one argument for each option
     view = answer.as_(base.HistoryView)
     if differences and form != "name":
         return history_diff.print_history(console, client, answer, form, application)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(str(item.version.revision) for item in view.revisions))
     else:
         _print_history(console, view, form, application)
@@ -114,10 +113,9 @@ def _print_history(console: session.Session, view: base.HistoryView, form: str, 
 def _print_drafts(console: session.Session, form: str) -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/drafts"))
     view = answer.as_(views.DraftsView)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(draft.draft for draft in view.drafts))
     else:
         rows = [
@@ -170,10 +168,9 @@ def show(revision: str, form: str, *, document: bool) -> int:
     path = f"{api_client.CFG}/revisions/{word}{'/document' if document else ''}"
     answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(base.Shown)
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say(view.draft.draft if view.draft else str(view.revision.version.revision) if view.revision else "")
     elif document:
         console.raw(notation.join_yaml_files([(file.name, file.text) for file in view.files]))

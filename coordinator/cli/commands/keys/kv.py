@@ -553,10 +553,9 @@ def list_leases(form: str) -> int:
     leases = listing.leases
     if listing.omitted:
         console.message(f"the list omits {printing.count(listing.omitted, 'newer lease')} of keys with a TTL")
-    structured = printing.format_structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
+    if printing.print_structured(console, form, answer.body):
+        return exits.Exit.OK
+    if form == "name":
         console.say("\n".join(str(item.lease) for item in leases))
     else:
         rows = [(str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in leases]
