@@ -90,7 +90,7 @@ class Transfer:
                 return answer
 
     def post(self, path: str, request: msgspec.Struct) -> api_client.Answer:
-        return self.call(api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)))
+        return self.call(self._console.build_post(path, request))
 
 
 def upload(

@@ -6,8 +6,8 @@ Completion never fails, never prompts, and prints nothing but names.
 
 import contextlib
 import threading
-import urllib.parse
 from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 import click
 import msgspec
@@ -21,64 +21,46 @@ from tiercast.connection import api_client, contexts
 
 PATIENCE_S = 0.3  # the shell ignores keystrokes while it waits
 NAMES = 200
+_View = TypeVar("_View")
 
 
 def sites(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.CFG}/status")).as_(base.StatusView)
-        return (site.site for site in view.sites)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.CFG}/status"
+    return _complete(context, begun, path, base.StatusView, lambda view: (site.site for site in view.sites))
 
 
 def servers(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        query = urllib.parse.urlencode({"limit": 1000})
-        view = client.call(_build_quick_request(f"{api_client.CFG}/servers?{query}")).as_(views.ServersView)
-        return (server.server for server in view.servers)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.CFG}/servers?limit=1000"
+    return _complete(context, begun, path, views.ServersView, lambda view: (server.server for server in view.servers))
 
 
 def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        query = urllib.parse.urlencode({"limit": 1000})
-        view = client.call(_build_quick_request(f"{api_client.CFG}/roles?{query}")).as_(views.RolesView)
-        return (row.role for row in view.roles)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.CFG}/roles?limit=1000"
+    return _complete(context, begun, path, views.RolesView, lambda view: (row.role for row in view.roles))
 
 
 def groups(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.CFG}/status")).as_(base.StatusView)
-        return (group.group for group in view.groups)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.CFG}/status"
+    return _complete(context, begun, path, base.StatusView, lambda view: (group.group for group in view.groups))
 
 
 def secrets(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.ADMIN}/secrets")).as_(secret_types.Listing)
-        return (secret.name for secret in view.secrets)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.ADMIN}/secrets"
+    return _complete(context, begun, path, secret_types.Listing, lambda view: (secret.name for secret in view.secrets))
 
 
 def artifacts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.ADMIN}/artifacts")).as_(artifact_types.Artifacts)
-        return (artifact.name for artifact in view.artifacts)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.ADMIN}/artifacts"
+    return _complete(
+        context, begun, path, artifact_types.Artifacts, lambda view: (artifact.name for artifact in view.artifacts)
+    )
 
 
 def complete_accounts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.ADMIN}/people")).as_(people.PeopleView)
-        return dict.fromkeys(person.name for person in view.people)
-
-    return _complete(context, begun, found)
+    path = f"{api_client.ADMIN}/people"
+    return _complete(
+        context, begun, path, people.PeopleView, lambda view: dict.fromkeys(person.name for person in view.people)
+    )
 
 
 def complete_contexts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -94,18 +76,20 @@ def complete_contexts(context: click.Context, _parameter: click.Parameter, begun
 
 
 def revisions(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    def found(client: api_client.Client) -> Iterable[str]:
-        view = client.call(_build_quick_request(f"{api_client.CFG}/revisions")).as_(base.HistoryView)
-        return (str(revision.version.revision) for revision in view.revisions)
+    path = f"{api_client.CFG}/revisions"
+    return _complete(
+        context,
+        begun,
+        path,
+        base.HistoryView,
+        lambda view: (str(revision.version.revision) for revision in view.revisions),
+    )
 
-    return _complete(context, begun, found)
 
-
-def _build_quick_request(path: str) -> api_client.Ask:
-    return api_client.Ask(path=path, timeout_s=PATIENCE_S, patient=False)
-
-
-def _complete(context: click.Context, prefix: str, result: Callable[[api_client.Client], Iterable[str]]) -> list[str]:
+def _complete(
+    context: click.Context, prefix: str, path: str, response: type[_View], names_in: Callable[[_View], Iterable[str]]
+) -> list[str]:
+    """Return the names with this prefix in the response to a quick request for `path`."""
     console = context.find_object(session.Session)
     if console is None:
         return []
@@ -113,11 +97,10 @@ def _complete(context: click.Context, prefix: str, result: Callable[[api_client.
 
     def fetch_names() -> None:
         with contextlib.suppress(errors.TiercastError, msgspec.MsgspecError, OSError):
-            names.extend(name for name in result(console.client()) if name.startswith(prefix))
+            answer = console.client().call(api_client.Ask(path=path, timeout_s=PATIENCE_S, patient=False))
+            names.extend(name for name in names_in(answer.as_(response)) if name.startswith(prefix))
 
-    thread = threading.Thread(
-        target=fetch_names, daemon=True
-    )  # a daemon, so that a slow answer does not delay the exit
+    thread = threading.Thread(target=fetch_names, daemon=True)  # so that a slow answer does not delay the exit
     thread.start()
     thread.join(PATIENCE_S)
     return [] if thread.is_alive() else names[:NAMES]

@@ -259,6 +259,15 @@ class Session:
         self._connected = self._connected or system
         return _NotifyingClient(self._connect(system), self)
 
+    def build_post(self, path: str, request: object = b"") -> api_client.Ask:
+        """Build a POST request with a new idempotency key. `request` is encoded as JSON, unless it is bytes already."""
+        body = request if isinstance(request, bytes) else msgspec.json.encode(request)
+        return api_client.post(path, body, self.random.token(16))
+
+    def post(self, path: str, request: object = b"") -> api_client.Answer:
+        """Send a request from `build_post` to the selected system."""
+        return self.client().call(self.build_post(path, request))
+
     def learn(self, url: str) -> None:
         """Add a new address of the system to the context that is in use, and tell the user. Do nothing if the user
         selected the system with `--server` or TIERCAST_SERVER.

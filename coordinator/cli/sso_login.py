@@ -13,8 +13,6 @@ import threading
 import urllib.parse
 from collections.abc import Iterator, Mapping
 
-import msgspec
-
 from coordinator.cli import session
 from tiercast import errors
 from tiercast.api import sso
@@ -41,8 +39,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
     `TiercastError` if the login fails.
     """
     client = console.client()
-    start = msgspec.json.encode(sso.Start(redirect_origin(port)))
-    started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)
+    started = client.call(console.build_post(f"{LOGIN}/start", sso.Start(redirect_origin(port)))).as_(sso.Started)
     redirects: _Redirects = queue.SimpleQueue()
     with _listen(console, port, started.state, redirects) as is_listening:
         console.message(f"log in at this address:\n\n  {started.url}\n")
@@ -56,7 +53,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
         threading.Thread(target=_read_pasted, args=(console, redirects), daemon=True).start()
         query = _wait(console, started, redirects, is_listening=is_listening)
     request = {"ticket": started.ticket, "query": query, **({} if ttl_s is None else {"ttl_s": ttl_s})}
-    ask = api_client.post(f"{LOGIN}/finish", msgspec.json.encode(request), console.random.token(16))
+    ask = console.build_post(f"{LOGIN}/finish", request)
     deadline = console.clock.monotonic() + FAILOVER_S
     while True:
         try:

@@ -6,7 +6,6 @@ import shlex
 import urllib.parse
 
 import click
-import msgspec
 
 from coordinator.cli import completion, exits, options, password_prompt, session
 from coordinator.cli.commands import program_files
@@ -88,7 +87,7 @@ def add(  # noqa: PLR0913 one parameter per option
     client = console.client()
     password = "" if no_password else password_prompt.read_new_password(console, from_stdin=from_stdin, whose=name)
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
-    ask = api_client.post(PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16))
+    ask = console.build_post(PEOPLE, {**body, **site_limit(sites, labels)})
     return print_change_result(console, client.call(ask), form)
 
 
@@ -155,12 +154,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove the account {name} and revoke all its tokens?"):
         console.message("nothing was changed")
         return exits.Exit.OK
-    path = _account_path(client, name, domain)
-    return print_change_result(
-        console,
-        client.call(api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))),
-        form,
-    )
+    return send_deletion(console, client, _account_path(client, name, domain), form)
 
 
 @admin.command()
@@ -193,10 +187,8 @@ def role(  # noqa: PLR0913 one parameter per option
         raise errors.UsageError("--all-sites cannot be combined with --site or --label")
     console = session.current()
     client = console.client()
-    body = msgspec.json.encode(
-        {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
-    )
-    ask = api_client.post(f"{_account_path(client, name, domain)}/role", body, console.random.token(16))
+    body = {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
+    ask = console.build_post(f"{_account_path(client, name, domain)}/role", body)
     return print_change_result(console, client.call(ask), form)
 
 
@@ -227,8 +219,7 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
     path = f"{_account_path(client, owner, domain or account.domain)}/password"
 
     def ask(password: str) -> api_client.Answer:
-        body = msgspec.json.encode({"password": new, "present": password})
-        return client.call(api_client.post(path, body, console.random.token(16)))
+        return client.call(console.build_post(path, {"password": new, "present": password}))
 
     return print_change_result(console, password_prompt.try_variants(present, ask), form)
 
@@ -311,8 +302,7 @@ def create(  # noqa: PLR0913 one parameter per option
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
     if folder is not None:
         body["request_pem"] = program_files.signing_request(folder)
-    ask = api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16))
-    answer = console.client().call(ask)
+    answer = console.post(TOKENS, body)
     issued = answer.as_(people.Issued)
     if folder is not None:
         program_files.write(folder, issued, console.system())
@@ -359,7 +349,7 @@ def renew(folder: str, form: str) -> int:
             f"{redaction.redact_tokens(target)} is neither a directory nor the ID of a token",
             hint="run `tiercast admin token list` to see the IDs",
         )
-    answer = console.client().call(api_client.post(f"{TOKENS}/{identifier}/renew", b"", console.random.token(16)))
+    answer = console.post(f"{TOKENS}/{identifier}/renew")
     renewed = answer.as_(people.TokenView)
     printing.print_structured(console, form, answer.body)
     console.message(f"token {renewed.id} of {renewed.name} is valid until {printing.format_time(renewed.expires)}")
@@ -369,10 +359,8 @@ def renew(folder: str, form: str) -> int:
 def _renew_with_certificate(console: session.Session, folder: pathlib.Path, form: str) -> int:
     client = console.client(program_files.load_context(folder))
     certificate_pem = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
-    body = msgspec.json.encode(
-        {"request_pem": program_files.renewal_request(folder), "certificate_pem": certificate_pem}
-    )
-    answer = client.call(api_client.post(f"{TOKENS}/renew", body, console.random.token(16)))
+    body = {"request_pem": program_files.renewal_request(folder), "certificate_pem": certificate_pem}
+    answer = client.call(console.build_post(f"{TOKENS}/renew", body))
     renewed = answer.as_(people.Renewed)
     program_files.replace(folder, renewed)
     printing.print_structured(console, form, answer.body)
@@ -440,8 +428,7 @@ def revoke(token_id: str, form: str) -> int:
     console = session.current()
     identifier = tokens.public_id(token_id.strip()) or token_id  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
-    ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))
-    return print_change_result(console, console.client().call(ask), form)
+    return send_deletion(console, console.client(), path, form)
 
 
 # --- common -----------------------------------------------------------------------------------------------------------
@@ -456,6 +443,11 @@ def print_change_result(console: session.Session, answer: api_client.Answer, for
     return exits.Exit.OK
 
 
+def send_deletion(console: session.Session, client: api_client.Client, path: str, form: str) -> int:
+    ask = api_client.Ask(method="DELETE", path=path, headers={"Idempotency-Key": console.random.token(16)})
+    return print_change_result(console, client.call(ask), form)
+
+
 def _fetch_own_account(client: api_client.Client) -> base.Who:
     return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who)
 
@@ -464,7 +456,3 @@ def _account_path(client: api_client.Client, name: str, domain: str) -> str:
     """Return the API path of an account. An empty `domain` means the caller's own domain."""
     parts = (domain or _fetch_own_account(client).domain, name)
     return "/".join((PEOPLE, *(urllib.parse.quote(part, safe="") for part in parts)))
-
-
-def _idempotency_header(console: session.Session) -> dict[str, str]:
-    return {"Idempotency-Key": console.random.token(16)}

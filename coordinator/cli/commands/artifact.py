@@ -230,7 +230,7 @@ def rm(names: tuple[str, ...], *, unused: bool = False, yes: bool = False) -> in
         names = _select_unused(console, is_confirmed=yes)
     for name in dict.fromkeys(names):
         body = msgspec.json.encode(artifacts.Named(name=name))
-        console.client().call(api_client.post(f"{PATH}/remove", body, console.random.token(16)))
+        console.post(f"{PATH}/remove", body)
         console.say(f"removed: {name}")
     return exits.Exit.OK
 

@@ -4,7 +4,6 @@ import pathlib
 import tempfile
 
 import click
-import msgspec
 
 from coordinator.cli import artifact_transfer, completion, exits, options, session
 from coordinator.cli.output import printing
@@ -53,8 +52,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
     """
     console = session.current()
     client = console.client()
-    request = msgspec.json.encode(bundles.CreateBundle(site))
-    view = client.call(api_client.post(PATH, request, console.random.token(16))).as_(bundles.BundleView)
+    view = client.call(console.build_post(PATH, bundles.CreateBundle(site))).as_(bundles.BundleView)
     path = path or pathlib.Path(f"{site}-{view.version}.bundle")
     try:
         with (
@@ -110,8 +108,7 @@ def receipt(file: pathlib.Path, form: str) -> int:
             f"{file} is not a receipt for a bundle",
             hint="use the file BUNDLE.receipt that `tiercast server import` wrote at the site",
         )
-    request = msgspec.json.encode(bundles.SubmitReceipt(data))
-    answer = console.client().call(api_client.post(f"{PATH}/receipts", request, console.random.token(16)))
+    answer = console.post(f"{PATH}/receipts", bundles.SubmitReceipt(data))
     view = answer.as_(bundles.ReceiptView)
     rows = [
         (

@@ -1,7 +1,6 @@
 """Defines `tiercast compat`, which turns the compatibility mode for an earlier release off or on."""
 
 import click
-import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
@@ -55,5 +54,5 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
 
 def _request_compat_mode(console: session.Session, mode: str, *, dry_run: bool) -> api_client.Answer:
     release = {} if mode in {"off", "on", "0.1"} else {"release": mode}  # 0.3.0 rejects the field
-    body = msgspec.json.encode({"enabled": mode != "off", "dry_run": dry_run, **release})
-    return console.client().call(api_client.post(f"{api_client.CFG}/compatibility", body, console.random.token(16)))
+    body = {"enabled": mode != "off", "dry_run": dry_run, **release}
+    return console.post(f"{api_client.CFG}/compatibility", body)

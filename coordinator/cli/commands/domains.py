@@ -134,8 +134,7 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     """
     console = session.current()
     client = console.client()
-    body = msgspec.json.encode({"name": name, "role": role, "note": note})
-    ask = api_client.post(f"{_domain_path(client, domain)}/entities", body, console.random.token(16))
+    ask = console.build_post(f"{_domain_path(client, domain)}/entities", {"name": name, "role": role, "note": note})
     return admin.print_change_result(console, client.call(ask), form)
 
 
@@ -150,8 +149,7 @@ def detach(name: str, domain: str, form: str) -> int:
     console = session.current()
     client = console.client()
     path = f"{_domain_path(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
-    ask = api_client.Ask(method="DELETE", path=path, headers={"Idempotency-Key": console.random.token(16)})
-    return admin.print_change_result(console, client.call(ask), form)
+    return admin.send_deletion(console, client, path, form)
 
 
 @domains.command()
@@ -169,7 +167,7 @@ def export(domain: str | None, output: pathlib.Path) -> int:
     console = session.current()
     client = console.client()
     path = f"{_domain_path(client, domain or '')}/export"
-    answer = client.call(api_client.post(path, b"", console.random.token(16)))
+    answer = client.call(console.build_post(path))
     result = answer.as_(_Export)
     text = msgspec.json.format(answer.body, indent=2) + b"\n"
     if str(output) == "-":
@@ -232,7 +230,7 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
     client = console.client()
     flags = b'"replace":%s,"dry_run":%s' % (_json_bool(yes=replace), _json_bool(yes=dry_run))
     body = b'{"file":' + data.strip() + b"," + flags + b"}"
-    answer = client.call(api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16)))
+    answer = client.call(console.build_post(f"{_domain_path(client, into)}/import", body))
     done = answer.as_(people.Imported)
     if not printing.print_structured(console, form, answer.body):
         for line in _import_result_lines(done):

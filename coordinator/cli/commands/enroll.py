@@ -110,7 +110,7 @@ def write_identity(
 
 def _request_identity(console: session.Session, body: bytes) -> Enrollment:
     client = console.client()
-    ask = api_client.post(f"{api_client.ADMIN}/servers", body, console.random.token(16))
+    ask = console.build_post(f"{api_client.ADMIN}/servers", body)
     end = console.clock.monotonic() + AGAIN_S
     while True:
         try:

@@ -142,9 +142,8 @@ def thaw(site: str, form: str) -> int:
 
 
 def _send(console: session.Session, form: str, verb: str, request: dict[str, Any], line: str) -> int:
-    body = msgspec.json.encode(request)
     path = f"{api_client.CFG}/{urllib.parse.quote(verb)}"
-    answer = console.client().call(api_client.post(path, body, console.random.token(16)))
+    answer = console.post(path, request)
     printing.print_structured(console, form, answer.body)
     result = answer.as_(holds.Holds)
     console.message(line + _describe_end(result.holds, request))

@@ -48,7 +48,7 @@ def write(console: session.Session, client: api_client.Client, files: Mapping[st
 
 def _build_installer_zipapp(console: session.Session, client: api_client.Client) -> bytes:
     """Return a zip application that installs the release for new servers."""
-    offered = client.call(api_client.post(PATH, b"", console.random.token(16))).as_(upgrades.Release)
+    offered = client.call(console.build_post(PATH)).as_(upgrades.Release)
     result = io.BytesIO()
     with tempfile.TemporaryDirectory(prefix="tiercast-") as name:
         scratch, folder = pathlib.Path(name), pathlib.Path(name, "release")

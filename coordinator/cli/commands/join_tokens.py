@@ -154,7 +154,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
 
 
 def _create_token(console: session.Session, client: api_client.Client, body: dict[str, Any]) -> servers.LineMade:
-    ask = api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16))
+    ask = console.build_post(TOKENS, body)
     try:
         response = polling.call_patiently(console, client, ask, _is_settling) if "replace" in body else client.call(ask)
     except api_client.ProblemError as error:
@@ -261,7 +261,7 @@ def revoke(line_id: str) -> int:
     parts = line_id.strip().split(".")
     line_id = parts[2] if len(parts) == 4 else line_id  # a whole line was given: its secret is not sent
     path = f"{TOKENS}/{urllib.parse.quote(line_id, safe='')}/revoke"
-    console.client().call(api_client.post(path, b"", console.random.token(16)))
+    console.post(path)
     console.message(f"revoked join token {line_id}")
     return exits.Exit.OK
 
@@ -360,7 +360,7 @@ def _send_membership_change(
     """Send a request that changes a server's membership, and return the server's new membership details. If `form`
     is JSON, YAML or `name`, print the response instead and return None.
     """
-    ask = api_client.post(path, msgspec.json.encode(body), console.random.token(16))
+    ask = console.build_post(path, body)
     answer = (client or console.client()).call(ask)
     if printing.print_structured(console, form, answer.body):
         return None

@@ -126,8 +126,7 @@ def _login_with_password(
         readings = password_prompt.read_current_password(console, from_stdin=from_stdin)
 
     def ask(password: str) -> api_client.Answer:
-        body = msgspec.json.encode({**owner, "password": password, "ttl_s": ttl})
-        return client.call(api_client.post(path, body, console.random.token(16)))
+        return client.call(console.build_post(path, {**owner, "password": password, "ttl_s": ttl}))
 
     return password_prompt.try_variants(readings, ask)
 
@@ -149,8 +148,7 @@ def logout() -> int:
     console = session.current()
     context = _context(console)
     try:
-        ask = api_client.post(f"{api_client.ADMIN}/logout", b"", console.random.token(16))
-        console.client().call(ask)
+        console.post(f"{api_client.ADMIN}/logout")
     except api_client.ProblemError as problem:
         if problem.problem.code != "unauthenticated":
             raise

@@ -1,7 +1,6 @@
 """Defines `tiercast notify`, which tests the receivers of notifications."""
 
 import click
-import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
@@ -27,8 +26,8 @@ def test(receiver: str, form: str) -> int:
 
     The coordinator sends the message. The command exits with 5 if the receiver does not accept it.
     """
-    console, body = session.current(), msgspec.json.encode(problems.TestReceiver(receiver))
-    answer = console.client().call(api_client.post(f"{api_client.CFG}/notify/test", body, console.random.token(16)))
+    console = session.current()
+    answer = console.post(f"{api_client.CFG}/notify/test", problems.TestReceiver(receiver))
     result = answer.as_(problems.Tested)
     if not printing.print_structured(console, form, answer.body) and result.delivered:
         console.say(f"the receiver {result.receiver} has accepted the trial message")

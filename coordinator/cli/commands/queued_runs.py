@@ -37,7 +37,7 @@ def cancel(console: session.Session, rows: Sequence[api.JobRow], form: str) -> i
     runs: list[api.RunView] = []
     for start in range(0, len(roles), api.BATCH):
         request = api.CancelRuns(roles=tuple(roles[start : start + api.BATCH]))
-        ask = api_client.post(CANCEL, msgspec.json.encode(request), console.random.token(16))
+        ask = console.build_post(CANCEL, request)
         runs += client.call(ask).as_(api.RunsView).runs
     if printing.print_structured(console, form, msgspec.json.encode(api.RunsView(tuple(runs)))):
         return exits.Exit.OK

@@ -1,7 +1,6 @@
 """Defines `tiercast recovery`, which decides about sites that have a newer revision than a restored coordinator."""
 
 import click
-import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing, status_summary
@@ -22,8 +21,7 @@ def recovery() -> None:
 
 
 def _post(console: session.Session, decision: str, request: backups.Decide) -> api_client.Answer:
-    body = msgspec.json.encode(request)
-    return console.client().call(api_client.post(f"{PATH}/{decision}", body, console.random.token(16)))
+    return console.post(f"{PATH}/{decision}", request)
 
 
 def _is_confirmed(console: session.Session, question: str, *, yes: bool, dry_run: bool) -> bool:

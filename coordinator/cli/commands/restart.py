@@ -187,7 +187,7 @@ class RollingRestart:
             return False
         try:
             path = f"{fleet.role_path(target.role)}/restart"
-            self._client.call(api_client.post(path, b"", self._console.random.token(16)))
+            self._client.call(self._console.build_post(path))
         except errors.TiercastError as error:
             if fleet.server_is_unreachable(error):
                 return False

@@ -187,7 +187,7 @@ class Runs:
         return len(self._active) < len(roles)
 
     def _post(self, path: str, request: msgspec.Struct) -> tuple[jobs.RunView, ...]:
-        ask = api_client.post(path, sparse.encode(request), self._console.random.token(16))
+        ask = self._console.build_post(path, sparse.encode(request))
         return self._client.call(ask).as_(jobs.RunsView).runs
 
     def _record(self, view: jobs.RunView) -> None:

@@ -339,8 +339,7 @@ def remove(name: str, *, yes: bool) -> int:
 
 
 def _post(console: session.Session, action: str, request: dict[str, Any]) -> api_client.Answer:
-    body = msgspec.json.encode(request)
-    return console.client().call(api_client.post(f"{SECRETS}/{action}", body, console.random.token(16)))
+    return console.post(f"{SECRETS}/{action}", request)
 
 
 def _query(console: session.Session, path: str, prefix: str) -> api_client.Answer:

@@ -4,7 +4,6 @@ import pathlib
 from typing import Any
 
 import click
-import msgspec
 
 from coordinator.cli import exits, options, session, sso_login
 from coordinator.cli.commands import admin
@@ -278,5 +277,4 @@ def disable(form: str, *, yes: bool) -> int:
 
 
 def _post(console: session.Session, path: str, request: dict[str, Any], form: str) -> int:
-    ask = api_client.post(SSO + path, msgspec.json.encode(request), console.random.token(16))
-    return admin.print_change_result(console, console.client().call(ask), form)
+    return admin.print_change_result(console, console.post(SSO + path, request), form)

@@ -109,8 +109,8 @@ def _request_switchover(
 ) -> programs.Switching:
     path = f"{api_client.CFG}/groups/{urllib.parse.quote(request.group, safe='')}/switchover"
     force = {"force": True} if request.force else {}  # a coordinator of release 0.2.0 rejects the field
-    body = msgspec.json.encode({"to": request.to, "rehearse": request.rehearse, **force})
-    return client.call(api_client.post(path, body, console.random.token(16))).as_(programs.Switching)
+    body = {"to": request.to, "rehearse": request.rehearse, **force}
+    return client.call(console.build_post(path, body)).as_(programs.Switching)
 
 
 def _wait(

@@ -9,7 +9,6 @@ from coordinator.cli import exits, options, session
 from tiercast import errors
 from tiercast.api import sessions
 from tiercast.common import redaction
-from tiercast.connection import api_client
 
 LINK = "/session/link"
 
@@ -37,7 +36,7 @@ def web(ca: pathlib.Path | None, *, alone: bool) -> int:
     if ca is not None:
         return _write_ca_file(console, ca)
     client = console.client()
-    answer = client.call(api_client.post(LINK, b"", console.random.token(16)))
+    answer = client.call(console.build_post(LINK))
     link, place = (
         answer.as_(sessions.Link),
         answer.place or client.place,

@@ -144,13 +144,11 @@ class ChangeSubmitter:
             self._require_keep_support(path, request, named)
         if request.get("urgent") and self.undo == ChangeSubmitter.undo:  # a plain rollback would end every window
             self.undo += " --urgent"
-        return self._send_with_retries(
-            api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
-        )
+        return self._send_with_retries(self._console.build_post(path, request), named)
 
     def _require_keep_support(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
         """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
-        ask = api_client.post(path, msgspec.json.encode(request | {"dry_run": True}), self._console.random.token(16))
+        ask = self._console.build_post(path, request | {"dry_run": True})
         response = msgspec.json.decode(self._send_with_retries(ask, named).body)
         applied = response.get("applied", response)  # the response for a secret contains that of its change
         if applied is not None and applied.get("forecast") is None:
@@ -325,7 +323,7 @@ class ChangeSubmitter:
 
     def prepare(self, request: dict[str, Any], named: sources.DocumentRef) -> int:
         """Distribute the revision, and wait until the servers have checked it."""
-        ask = api_client.post(f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16))
+        ask = self._console.build_post(f"{api_client.CFG}/prepare", request)
         answer = self._send_with_retries(ask, named)
         report = answer.as_(apitypes_prepare.Prepared)
         if report.plan_text and (self._choice.dry_run or self._choice.yes):

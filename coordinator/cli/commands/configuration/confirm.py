@@ -1,7 +1,6 @@
 """`tiercast rollout confirm`, and its alias `tiercast confirm`."""
 
 import click
-import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
@@ -27,8 +26,7 @@ def confirm(revision: int | None, form: str) -> int:
     After the deadline, the command changes nothing and exits with code 4.
     """
     console = session.current()
-    body = msgspec.json.encode({"revision": revision or 0})
-    answer = console.client().call(api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16)))
+    answer = console.post(f"{api_client.CFG}/confirm", {"revision": revision or 0})
     printing.print_structured(console, form, answer.body)
     confirmation = answer.as_(stages.Trial)
     console.message(f"revision {confirmation.version.revision} was confirmed by {confirmation.by}")

@@ -206,8 +206,7 @@ def upload(files: tuple[str, ...], message: str, form: str) -> int:
     """Save a document as a draft on the coordinator without applying it."""
     console = session.current()
     texts = sources.files(files)
-    body = msgspec.json.encode({"files": texts, "message": message})
-    answer = console.client().call(api_client.post(f"{api_client.CFG}/revisions", body, console.random.token(16)))
+    answer = console.post(f"{api_client.CFG}/revisions", {"files": texts, "message": message})
     uploaded = answer.as_(base.Uploaded)
     structured = printing.format_structured(form, answer.body)
     if structured is not None:

@@ -86,6 +86,6 @@ def send_action(act: str, form: str) -> int:
     """Apply an action to the migration in progress, and print its new state."""
     console = session.current()
     path = f"{migration_wait.PATH}/{urllib.parse.quote(act)}"
-    answer = console.client().call(api_client.post(path, b"{}", console.random.token(16)))
+    answer = console.post(path, b"{}")
     _print_view(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
     return exits.Exit.OK

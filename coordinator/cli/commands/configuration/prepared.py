@@ -43,7 +43,7 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
     if not yes and not console.confirmed(f"withdraw the prepared revision {revision}?"):
         console.message("nothing was changed")
         return exits.Exit.OK
-    answer = client.call(api_client.post(f"{api_client.CFG}/withdraw", body, console.random.token(16)))
+    answer = client.call(console.build_post(f"{api_client.CFG}/withdraw", body))
     printing.print_structured(console, form, answer.body)
     console.message(f"revision {revision} was withdrawn; its number will not be used again")
     return exits.Exit.OK

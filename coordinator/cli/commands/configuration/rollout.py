@@ -4,7 +4,6 @@ import contextlib
 import urllib.parse
 
 import click
-import msgspec
 
 from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait, token_rights
 from coordinator.cli.commands import status
@@ -161,8 +160,7 @@ def _send_action(action: apitypes_stages.Action, request: dict[str, object], for
         request |= {"any_kind": True} if any_kind or _refers_to_current_rollout(console, current) else {}
     elif (any_kind or not console.mode) and action != "skip" and not request["revision"] and _is_migrating(client):
         return migration.send_action("cancel" if action == "abort" else action, form)
-    body, key = msgspec.json.encode(request), console.random.token(16)
-    response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
+    response = client.call(console.build_post(f"{stages_wait.PATH}/{action}", request))
     if on := request.get("server"):
         console.message(f"{on} may now restart, even if that leaves its site without a replica")
     if action == "pause":
@@ -173,19 +171,16 @@ def _send_action(action: apitypes_stages.Action, request: dict[str, object], for
 
 def abort(console: session.Session, client: api_client.Client, revision: int, form: str) -> int:
     """Abort the rollout of a revision, and print the result."""
-    body = msgspec.json.encode({"revision": revision, "any_kind": True})
-    response = client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
+    response = client.call(console.build_post(f"{stages_wait.PATH}/abort", {"revision": revision, "any_kind": True}))
     _print_forecast(console, response)
     return _print(console, response, form)
 
 
 def preview_abort(console: session.Session, client: api_client.Client, revision: int) -> None:
     """Print the restarts that aborting the rollout of a revision would cause. An older coordinator cannot say."""
-    body = msgspec.json.encode({"revision": revision, "any_kind": True, "dry_run": True})
+    body = {"revision": revision, "any_kind": True, "dry_run": True}
     try:
-        _print_forecast(
-            console, client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16)))
-        )
+        _print_forecast(console, client.call(console.build_post(f"{stages_wait.PATH}/abort", body)))
     except errors.TiercastError as error:
         if api_client.unknown_field(error) is None:
             raise
@@ -285,11 +280,8 @@ def trace(which: str, form: str) -> int:
     path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(which, safe='')}/trace"
     answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(traces.TraceView)
-    structured = printing.format_structured(form, answer.body)
     if form == "otlp":
         console.say(trace_text.otlp(view))
-    elif structured is not None:
-        console.say(structured)
-    else:
+    elif not printing.print_structured(console, form, answer.body):
         console.say_coloured(trace_text.lines(console, view))
     return exits.Exit.OK

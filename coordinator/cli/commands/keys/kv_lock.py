@@ -49,8 +49,7 @@ class Lease:
         self.number, self.until = granted.lease, begun + ttl_s
 
     def _build_post(self, path: str, parameters: Mapping[str, object] | None = None) -> api_client.Ask:
-        body = b"" if parameters is None else msgspec.json.encode(parameters)
-        return api_client.post(f"{key_requests.KV}/{path}", body, self._console.random.token(16))
+        return self._console.build_post(f"{key_requests.KV}/{path}", b"" if parameters is None else parameters)
 
     @property
     def renewed_at(self) -> float:

@@ -5,8 +5,6 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
-import msgspec
-
 from coordinator.cli import exits, session
 from tiercast import errors
 from tiercast.api import kv as apitypes_kv
@@ -19,9 +17,7 @@ _Result = TypeVar("_Result")
 
 def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
     """Send a POST request to the key-value API. If `parameters` is None, the request has no body."""
-    body = b"" if parameters is None else msgspec.json.encode(parameters)
-    ask = api_client.post(f"{key_requests.KV}/{path}", body, console.random.token(16))
-    return console.client().call(ask)
+    return console.post(f"{key_requests.KV}/{path}", b"" if parameters is None else parameters)
 
 
 def read_usage(console: session.Session) -> apitypes_kv.Usage:

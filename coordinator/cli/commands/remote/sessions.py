@@ -38,7 +38,7 @@ class Sessions:
             body = msgspec.json.encode(request)
         except UnicodeEncodeError:
             raise errors.UsageError("the arguments must be valid UTF-8") from None
-        ask = api_client.post(f"{EXEC}/{action}", body, self._console.random.token(16))
+        ask = self._console.build_post(f"{EXEC}/{action}", body)
         try:
             return self._client.call(msgspec.structs.replace(ask, timeout_s=timeout_s))
         except errors.TiercastError as error:
