@@ -1,4 +1,5 @@
-"""Defines a click group whose help shows a complete summary of every command at any terminal width.
+"""Defines a click group whose help shows a complete summary of every command at any terminal width, and the option
+`--dir` of the commands in the group `server`.
 
 The summary is the start of the command's docstring and is never cut inside a word. This module imports only
 click.
@@ -15,6 +16,10 @@ _SENTENCE = re.compile(r"\.(?:\s|$)")
 _CLAUSE = re.compile(r"[;:?](?:\s|$)|\s\(")
 SENTENCE_CHARACTERS = 80  # of a longer sentence, only the first clause is shown
 CLAUSE_CHARACTERS = 20  # a shorter clause is not enough
+
+dir_option = click.option(
+    "--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
+)
 
 
 class LazyCommands(collections.UserDict[str, Any]):

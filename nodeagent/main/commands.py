@@ -20,13 +20,6 @@ from tiercast.common import settings
 GROUP = "tiercast.server"
 """The entry point group through which other packages add commands, such as `init` and `enroll`."""
 
-_DIR = click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
-
 
 class _PluginCommandGroup(command_group.Group):
     """A command group that also loads commands from entry points."""
@@ -67,13 +60,8 @@ for _command in (
     server.add_command(_command)
 
 
-def _settings(directory: str | None) -> tuple[settings.Settings, settings.ServerDirectoryLayout]:
-    data = settings.read(os.environ, {"dir": directory})
-    return data, settings.ServerDirectoryLayout(data.dir)
-
-
 @server.command()
-@_DIR
+@command_group.dir_option
 @click.option(
     "--identity",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
@@ -114,7 +102,7 @@ def run(
     """Run this server in the foreground. SIGTERM stops the server agent and leaves the worker processes running."""
     from nodeagent.main import shared_start  # noqa: PLC0415 only this command needs it
 
-    _, layout = _settings(directory)
+    layout = settings.find_layout(os.environ, directory)
     options: dict[str, Any] = {
         "directory": directory,
         "identity": identity and str(identity),
@@ -130,7 +118,7 @@ def run(
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 def status(directory: str | None, output: str) -> None:
     """Show the status of this server. The command asks the local server agent, so it works while the server is
@@ -146,7 +134,7 @@ def status(directory: str | None, output: str) -> None:
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 def metrics(directory: str | None) -> None:
     """Print this server's metrics in Prometheus format.
 
@@ -164,7 +152,7 @@ def metrics(directory: str | None) -> None:
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 @click.option("--no-wait", is_flag=True, help="Return immediately instead of waiting for the server to stop.")
 @click.option(
     "--on-shutdown",
@@ -184,7 +172,7 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
 
     if on_shutdown and not install_service.is_shutting_down(install_service.MACHINE):
         return
-    _result, layout = _settings(directory)
+    layout = settings.find_layout(os.environ, directory)
     if stop_server.stop(layout, lambda line: click.echo(line, err=True), wait=not no_wait) or on_shutdown:
         return
     if not layout.identity.is_dir():
@@ -194,7 +182,7 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def retry(directory: str | None) -> None:
     """Retry the roles and revisions that failed or were rejected on this server."""
@@ -207,7 +195,7 @@ def retry(directory: str | None) -> None:
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 @click.argument("role", required=False)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
@@ -219,7 +207,7 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     from nodeagent.main import clean as cleaning  # noqa: PLC0415 as above
 
     present = cleaning.running_roles(ask_server(directory, "status"))
-    _result, layout = _settings(directory)
+    layout = settings.find_layout(os.environ, directory)
     if role is None:
         click.echo(cleaning.format_leftover_table(layout, present))
     else:
@@ -227,7 +215,7 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
 
 
 @server.command()
-@_DIR
+@command_group.dir_option
 @click.option(
     "--all",
     "everything",
@@ -256,7 +244,7 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
     """
     from nodeagent.main import control_client  # noqa: PLC0415 as above
 
-    return control_client.request(_settings(directory)[1], verb, data)
+    return control_client.request(settings.find_layout(os.environ, directory), verb, data)
 
 
 def _print_status(result: dict[str, Any]) -> None:

@@ -10,16 +10,9 @@ import time
 
 import click
 
-from coordinator.host import secret_input, yes_option
+from coordinator.host import command_group, secret_input, yes_option
 from tiercast import errors
 from tiercast.common import endpoints, settings
-
-_DIR = click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
 
 
 def _validate_address(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -50,10 +43,6 @@ STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
 
 
-def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
-    return settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
-
-
 @click.command()
 @click.argument("line")
 @click.option(
@@ -71,7 +60,7 @@ def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
 @PROXY
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def join(  # noqa: PLR0913 one parameter per option
     *,
@@ -104,7 +93,7 @@ def join(  # noqa: PLR0913 one parameter per option
     from tiercast.common import clock, durations  # noqa: PLC0415 heavy from here on
 
     os.umask(0o077)  # all files created here are private to this user
-    layout = _layout(directory)
+    layout = settings.find_layout(os.environ, directory)
     wanted = join_server.JoinOptions(
         join_lines.parse(line),
         tuple(dict.fromkeys(join_client.parse_address(place) for place in places)),
@@ -164,14 +153,14 @@ def _reexec_without_token(line: str) -> None:
 
 @click.command()
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation; required without a terminal.")
-@_DIR
+@command_group.dir_option
 def leave(directory: str | None, *, yes: bool) -> None:
     """Remove this server from the system permanently. The command stops the worker processes, notifies the
     coordinator and deletes the server's identity.
     """
     from nodeagent.main import disk_space, leave_system  # noqa: PLC0415 as above
 
-    layout = _layout(directory)
+    layout = settings.find_layout(os.environ, directory)
     report = leave_system.dry_run(layout)
     _print(f"server {report.name} will leave the system permanently; its name can then be given to another machine")
     if report.placed:
@@ -208,7 +197,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
 )
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
-@_DIR
+@command_group.dir_option
 def check(  # the options of one check
     *, directory: str | None, address: str | None, place: str | None, output: str, local_address: str | None
 ) -> int:
@@ -220,7 +209,7 @@ def check(  # the options of one check
     from tiercast.common import clock  # noqa: PLC0415 as above
 
     request = check_machine.CheckOptions(
-        _layout(directory).root,
+        settings.find_layout(os.environ, directory).root,
         address,
         None if place is None else join_client.parse_address(place),
         local_address,

@@ -8,6 +8,7 @@ import threading
 import click
 import msgspec
 
+from coordinator.host import command_group
 from tiercast import errors
 from tiercast.common import clock, settings
 
@@ -17,12 +18,7 @@ POLL_S = 0.25
 
 @click.command()
 @click.argument("role")
-@click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
+@command_group.dir_option
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 def promote(role: str, directory: str | None, *, yes: bool) -> None:
     """Make the instance of ROLE on this server active, without the coordinator.

@@ -4,17 +4,12 @@ lifetime to pass.
 
 import click
 
-from coordinator.host import yes_option
+from coordinator.host import command_group, yes_option
 from tiercast.common import settings
 
 
 @click.command()
-@click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
+@command_group.dir_option
 @click.option("--new-key", is_flag=True, help="Create a new private key, in case the old one was exposed.")
 @yes_option.accepted
 def renew(directory: str | None, *, new_key: bool) -> None:

@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from coordinator.config import references
-from coordinator.host import set_option, yes_option
+from coordinator.host import command_group, set_option, yes_option
 from coordinator.support import role_copies
 from tiercast import errors
 from tiercast.api import findings, job_messages, program_messages
@@ -28,8 +28,6 @@ FAILED, TIMED_OUT = 5, 6
 POLL_S = 0.2
 FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
 
-_DIR = click.option("--dir", "directory", help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).")
-
 
 class _AgentClient:
     """A client for the server agent that runs in a given directory."""
@@ -38,7 +36,7 @@ class _AgentClient:
         from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
 
         self.option = settings.dir_option(directory)
-        self.layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+        self.layout = settings.find_layout(os.environ, directory)
         self.ask = functools.partial(control_client.request, self.layout)
 
     def find(self, name: str) -> tuple[str, "server_status.RoleStatus"]:
@@ -77,7 +75,7 @@ def _printable(text: str) -> str:
 
 
 @click.command()
-@_DIR
+@command_group.dir_option
 @click.argument("role")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
 @click.option(
@@ -137,7 +135,7 @@ def _log_of(server: _AgentClient, name: str) -> pathlib.Path:
 
 
 @click.command()
-@_DIR
+@command_group.dir_option
 @click.argument("role")
 @click.option("--timeout", callback=_parse_duration_option, default="10m", show_default=True, metavar="DURATION",
               help="Wait this long for the role to become ready.")  # fmt: skip
@@ -167,7 +165,7 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
 
 
 @click.command("run-job")
-@_DIR
+@command_group.dir_option
 @click.argument("role")
 @set_option.parameters
 @yes_option.accepted
@@ -218,7 +216,7 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
 
 
 @click.command("import")
-@_DIR
+@command_group.dir_option
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @click.option("--receipt", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
               help="Write the receipt to this file [default: FILE.receipt].")  # fmt: skip
@@ -249,7 +247,7 @@ def import_(
 
 
 @click.command("open-window")
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def open_window(directory: str | None) -> int:
     """Let this server start the revision that waits for its maintenance window.

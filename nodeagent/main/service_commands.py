@@ -2,36 +2,22 @@
 
 import os
 import sys
-from collections.abc import Callable
-from typing import Any
 
 import click
 
-from coordinator.host import yes_option
+from coordinator.host import command_group, yes_option
 from tiercast import errors
 from tiercast.common import settings
 
 UNIT = "tiercast"
-_OPTIONS = (
-    click.option("--dry-run", is_flag=True, help="Do not change anything. With `install`, print the unit."),
-    click.option("--unit", default=UNIT, show_default=True, help="The name of the systemd unit."),
-    click.option(
-        "--dir",
-        "directory",
-        default=None,
-        help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-    ),
-)
-
-
-def _shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    for option in _OPTIONS:
-        command = option(command)
-    return command
+_UNIT = click.option("--unit", default=UNIT, show_default=True, help="The name of the systemd unit.")
+_DRY_RUN = click.option("--dry-run", is_flag=True, help="Do not change anything. With `install`, print the unit.")
 
 
 @click.command()
-@_shared_options
+@command_group.dir_option
+@_UNIT
+@_DRY_RUN
 @click.option("--user", help="Run the server as this user (default: the owner of its directory).")
 @click.option("--now", is_flag=True, help="Also start or restart the service, and wait until it is ready.")
 @yes_option.accepted
@@ -42,14 +28,16 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
     """
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 only this command needs them
 
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     wanted = install_service.InstallOptions(layout, systemd_unit.name(unit), now, dry_run)
     for line in install_service.install(install_service.MACHINE, wanted, user):
         click.echo(line)
 
 
 @click.command()
-@_shared_options
+@command_group.dir_option
+@_UNIT
+@_DRY_RUN
 @click.option(
     "--purge",
     is_flag=True,
@@ -76,7 +64,7 @@ def uninstall(
     """
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
 
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     if purge:
         _purge(
             layout,

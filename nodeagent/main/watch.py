@@ -33,8 +33,7 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
             "the command does not specify what to watch",
             hint="use `tiercast watch --local`, `tiercast status -w` or `tiercast kv watch`",
         )
-    data = settings.read(os.environ, {"dir": directory})
-    layout = settings.ServerDirectoryLayout(data.dir)
+    layout = settings.find_layout(os.environ, directory)
     last_line = b""
     click.get_current_context().with_resource(closed_pipe.exit_when_closed(sys.stdout))
     try:

@@ -112,6 +112,11 @@ class ServerDirectoryLayout:
         )
 
 
+def find_layout(environment: Mapping[str, str], directory: str | None) -> ServerDirectoryLayout:
+    """Return the layout of the directory that `--dir` or the environment selects."""
+    return ServerDirectoryLayout(read(environment, {"dir": directory}).dir)
+
+
 def dir_option(directory: str | None) -> str:
     """Return the `--dir` option to append to a suggested command, or an empty string if no directory was given."""
     return "" if directory is None else f" --dir {shlex.quote(directory)}"

@@ -82,7 +82,7 @@ def _read_local_copy(console: session.Session, directory: str | None) -> api_cli
     """Return the copy of the domains that the domain centre (a role of type dc) keeps on this machine. Raises
     `NotFoundError` if there is no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
     """
-    layout = settings.ServerDirectoryLayout(settings.read(console.environment, {"dir": directory}).dir)
+    layout = settings.find_layout(console.environment, directory)
     try:
         copies = [path.read_bytes() for path in safe_files.find_core_role_files(layout.state, ROSTER_FILE)]
     except OSError as problem:

@@ -114,7 +114,7 @@ def init(  # noqa: PLR0913 one parameter per option
     from tiercast.common import clock, limits  # noqa: PLC0415
     from tiercast.connection import contexts  # noqa: PLC0415
 
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     name, address = _server_name_or_default(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
     wanted = bootstrap.FirstServerOptions(

@@ -9,19 +9,8 @@ import sys
 
 import click
 
-from coordinator.host import passphrase_option, secret_input, yes_option
+from coordinator.host import command_group, passphrase_option, secret_input, yes_option
 from tiercast.common import settings
-
-_DIR = click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
-
-
-def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
-    return settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
 
 
 def _read_passphrase_variants(file: str | None, *, new: bool) -> tuple[str, ...]:
@@ -43,7 +32,7 @@ def _read_passphrase_variants(file: str | None, *, new: bool) -> tuple[str, ...]
     help="Write the encrypted backup to this file, which must not exist yet.",
 )
 @passphrase_option.OPTION
-@_DIR
+@command_group.dir_option
 def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Back up the system's keys and this server's identity to an encrypted file.
 
@@ -55,7 +44,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     (passphrase,) = _read_passphrase_variants(passphrase_file, new=True)
     if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
-    backup = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
+    backup = key_backup.export(settings.find_layout(os.environ, directory), output, passphrase, clock.SystemClock())
     click.echo(f"exported  {output}  cluster {backup.cluster}  server {backup.server_id}  {len(backup.files)} files")
     click.echo("keep the backup file and the passphrase in separate places, and not on this machine", err=True)
     click.echo("to learn how to restore the backup, run: tiercast server import-keys --help", err=True)
@@ -64,7 +53,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 @click.command(name="import-keys")
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @passphrase_option.OPTION
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Restore a backup made by `export-keys` into an empty directory.
@@ -77,7 +66,7 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     """
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 
-    layout = _layout(directory)
+    layout = settings.find_layout(os.environ, directory)
     backup = key_backup.restore_trying_passphrases(
         layout, file.read_bytes(), _read_passphrase_variants(passphrase_file, new=False)
     )

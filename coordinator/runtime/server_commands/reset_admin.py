@@ -9,7 +9,7 @@ import sys
 
 import click
 
-from coordinator.host import secret_input, yes_option
+from coordinator.host import command_group, secret_input, yes_option
 from tiercast import errors
 from tiercast.common import decoding, settings
 
@@ -22,9 +22,7 @@ from tiercast.common import decoding, settings
     help="Name of the administrator. The account is created if it does not exist.",
 )
 @click.option("--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin.")
-@click.option(
-    "--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
-)
+@command_group.dir_option
 @yes_option.accepted
 def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """Reset an administrator's password when nobody can log in.
@@ -35,7 +33,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only this command needs it
 
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     password = _read_new_password(name, from_stdin=from_stdin)
     if odd := secret_input.whitespace_warning(password):
         click.echo(f"check the password: {odd}", err=True)

@@ -66,7 +66,7 @@ def restore(  # noqa: PLR0913 one parameter per option
         raise errors.UsageError("an isolated copy needs an IP address, because clients may know a DNS name")
     if isolated and (supersede or revision is not None):
         raise errors.UsageError(f"--isolated cannot be combined with {'--supersede' if supersede else '--revision'}")
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
     request = archive_restore.Request(file, passphrases, layout, listen_s, address, supersede)
     run = f"tiercast server run{settings.dir_option(directory)}"

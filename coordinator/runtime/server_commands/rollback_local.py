@@ -14,7 +14,7 @@ import threading
 import click
 
 from coordinator import effects
-from coordinator.host import revision_number
+from coordinator.host import command_group, revision_number
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from coordinator.support import states
@@ -68,12 +68,7 @@ class WaitLevel(enum.StrEnum):
     help="Stop waiting after this time (90s, 5m); the rollout continues.",
 )
 @click.option("-m", "message", default="", help="Record this reason with the revision.")
-@click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
+@command_group.dir_option
 def rollback(  # noqa: PLR0913 one parameter per option
     *, local: bool, to: int | None, yes: bool, dry_run: bool, level: str, timeout: str, message: str,
     directory: str | None
@@ -90,7 +85,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
     if not (yes or dry_run or sys.stdin.isatty()):
         raise errors.UsageError("the rollback needs confirmation, but there is no terminal", hint="confirm with --yes")
     timeout_s = durations.parse_seconds(timeout)
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     client = _ControlClient(layout.socket(control_socket.NAME))
     request = apitypes_base.Rollback(to=to or 0, message=message, dry_run=True)
     planned = _show_plan(client, request)

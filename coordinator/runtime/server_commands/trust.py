@@ -9,23 +9,16 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from coordinator.host import yes_option
+from coordinator.host import command_group, yes_option
 from tiercast import errors
 from tiercast.common import settings, wording
 
 if TYPE_CHECKING:
     from coordinator.mic.servers import rotate_keys as servers_rotate_keys
 
-_DIR = click.option(
-    "--dir",
-    "directory",
-    default=None,
-    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
-
 
 @click.command(name="rotate-ca")
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def rotate_ca(directory: str | None) -> None:
     """Start a rotation of the certificate authority.
@@ -37,7 +30,7 @@ def rotate_ca(directory: str | None) -> None:
 
 
 @click.command(name="rotate-keys")
-@_DIR
+@command_group.dir_option
 @yes_option.accepted
 def rotate_keys(directory: str | None) -> None:
     """Start a rotation of the signing key.
@@ -56,7 +49,7 @@ def rotate_keys(directory: str | None) -> None:
     metavar="FILE",
     help="Write the newest CA to FILE (`-`: standard output), for `tiercast context ca`.",
 )
-@_DIR
+@command_group.dir_option
 def rotation(directory: str | None, file: IO[str] | None) -> None:
     """Show which servers still depend on an old CA or signing key."""
     result = _request_rotation(directory, "rotation")
@@ -69,7 +62,7 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
 def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.RotationProgress":
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
 
-    layout = settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir)
+    layout = settings.find_layout(os.environ, directory)
     request = control_socket.ControlRequest(verb)  # type: ignore[arg-type]  # one of its literals, named by the command
     answer = control_socket.send_request(layout.socket(control_socket.NAME), request)
     if answer is None or answer.rotation is None:
