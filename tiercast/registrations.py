@@ -85,10 +85,8 @@ class Registration:
 
     async def _write(self, api: transport.Transport, lease: int) -> api_client.Answer:
         """Write and read the key. The put is marked, so that it starts no history."""
-        path, operations = (
-            f"{key_requests.KV}/txn",
-            (transactions.Put(self.key, self._value, lease), transactions.Get(self.key)),
-        )
+        path = f"{key_requests.KV}/txn"
+        operations = (transactions.Put(self.key, self._value, lease), transactions.Get(self.key))
         plain = transactions.request((), operations, ())
         marked = (msgspec.structs.replace(plain.success[0], registration=True), *plain.success[1:])
         try:

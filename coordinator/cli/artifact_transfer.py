@@ -124,10 +124,8 @@ def upload(
             )
         if not uploads:
             _write_pack(console, source, scratch)
-        request, uploads = (
-            msgspec.structs.replace(request, pack=_send(console, transfer, scratch)),
-            uploads + 1,
-        )
+        request = msgspec.structs.replace(request, pack=_send(console, transfer, scratch))
+        uploads = uploads + 1
 
 
 def _write_pack(console: session.Session, source: sources.Source, path: pathlib.Path) -> None:
@@ -142,10 +140,8 @@ def _write_pack(console: session.Session, source: sources.Source, path: pathlib.
 
 
 def _send(console: session.Session, line: Transfer, path: pathlib.Path) -> str:
-    bar, part = (
-        Bar(console, "uploading"),
-        artifacts.UploadPart(pack=pack.read_pack_id(path), size=path.stat().st_size),
-    )
+    bar = Bar(console, "uploading")
+    part = artifacts.UploadPart(pack=pack.read_pack_id(path), size=path.stat().st_size)
     line.part_bytes = PART_MIN_BYTES
     with path.open("rb") as file:
         while (offset := line.post(f"{PATH}/uploads", part).as_(artifacts.Received).received) < part.size:

@@ -168,10 +168,8 @@ def reachable_agents(document: model.Document, site: names.SiteName, origin: nam
     """Yield the server agents of `site` to which a server of the site `origin` can connect."""
     is_reachable = networks.reaches(document, origin, site)
     for server in servers_of(document, site) if is_reachable else ():
-        public, address = (
-            public_addresses.of_server(document.servers[server]),
-            _control_address(document, server),
-        )
+        public = public_addresses.of_server(document.servers[server])
+        address = _control_address(document, server)
         if public is not None and origin != site:
             yield Parent("shell", server, public.host, public.ports.get(public_addresses.AGENT, limits.PORT_SHELL))
         elif address != model.AUTO:

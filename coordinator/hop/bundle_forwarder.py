@@ -122,10 +122,8 @@ class BundleForwarder:
                 await ticks.wait(self._wake, BUSY_S)
 
     async def _read(self, name: str) -> bundles.Bundle:
-        data, receiver = (
-            await anyio.to_thread.run_sync((self._root / name).read_bytes),
-            self._receiver.current_intake(),
-        )
+        data = await anyio.to_thread.run_sync((self._root / name).read_bytes)
+        receiver = self._receiver.current_intake()
         bundle = await anyio.to_thread.run_sync(bundles.verify, data, receiver.keyring)
         bundles.check_applicable(bundle, receiver, self._receiver.server_id)
         return bundle

@@ -103,10 +103,8 @@ class ClientMachine:
         """Accept newer signed objects, such as a trust bundle, from the local server. The objects are not written
         to disk, so they take effect immediately.
         """
-        subscriber_, verifier_outputs = (
-            self.subscriber,
-            self.subscriber.verifier.on_offer(_NO_LINK, messages.Offer(objects, None)),
-        )
+        subscriber_ = self.subscriber
+        verifier_outputs = self.subscriber.verifier.on_offer(_NO_LINK, messages.Offer(objects, None))
         tickets = [store.ticket for store in verifier_outputs if isinstance(store, events.Store)]
         outputs = [output for output in verifier_outputs if not isinstance(output, events.Store)]
         for ticket in tickets:

@@ -165,10 +165,8 @@ async def accept_tls(
     The transport gets its own descriptor, because the listener closes `connected` as soon as the handler returns, when
     the transport may still be closing TLS. Otherwise, the next socket with that number would be unusable in asyncio.
     """
-    loop, reader = (
-        asyncio.get_running_loop(),
-        asyncio.StreamReader(min(2 * service.message_bytes, BUFFER_BYTES)),
-    )
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader(min(2 * service.message_bytes, BUFFER_BYTES))
     protocol = asyncio.StreamReaderProtocol(reader)
     transport, _ = await loop.connect_accepted_socket(
         lambda: protocol, connected.dup(), ssl=context, ssl_handshake_timeout=limits.HELLO_S

@@ -73,10 +73,8 @@ class Log:
 
     def _write(self, level: int, phrase: str, facts: dict[str, Fact], error: BaseException | None = None) -> None:
         if self._logger.isEnabledFor(level):
-            logger, failure = (
-                self._logger,
-                None if error is None else (type(error), error, error.__traceback__),
-            )
+            logger = self._logger
+            failure = None if error is None else (type(error), error, error.__traceback__)
             extra = {_FACTS: self._facts | facts}
             # `Logger.log` would also search the stack for the caller, which no line shows.
             logger.handle(logger.makeRecord(logger.name, level, "", 0, "%s", (phrase,), failure, extra=extra))

@@ -204,10 +204,8 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
         )
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:
-        shown_size, total_size = (
-            units.format_size(job_messages.OUTPUT_BYTES),
-            units.format_size(run.output_bytes),
-        )
+        shown_size = units.format_size(job_messages.OUTPUT_BYTES)
+        total_size = units.format_size(run.output_bytes)
         click.echo(f"[output truncated to the last {shown_size} of {total_size}]", err=True)
     click.echo(_printable(result.output), nl=False)
     cause = f" ({_printable(run.detail)})" if run.detail else ""

@@ -94,10 +94,8 @@ def _with_notes(
     """Add the server's warning, and the reason why the application has reverted or waits."""
     code, detail = (verdict.code, verdict.detail) if verdict.code else server.warning
     if not code and revision.is_guess and verdict.outcome is messages.Outcome.OK:
-        code, detail = (
-            messages.SITE_REVISION_UNKNOWN,
-            joining.unverified_start_warning(revision.content.version.revision),
-        )
+        code = messages.SITE_REVISION_UNKNOWN
+        detail = joining.unverified_start_warning(revision.content.version.revision)
     own_code = code
     if revert_reason := revision.revert_message:
         if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:

@@ -16,16 +16,14 @@ from tiercast.common import atomic_file
 KEPT = 10
 OUTPUT_BYTES = 500
 SUFFIX = ".exits"
-CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST, FAILOVER = (
-    "crash",
-    "change",
-    "probe",
-    "request",
-    "stop",
-    "done",
-    "lost",
-    "failover",
-)
+CRASH = "crash"
+CHANGE = "change"
+PROBE = "probe"
+REQUEST = "request"
+STOP = "stop"
+DONE = "done"
+LOST = "lost"
+FAILOVER = "failover"
 """The reasons for an exit.
 
 CRASH: the exit was not requested.

@@ -75,10 +75,8 @@ class Channel:
 
     def write_state(self, role: str, state: State) -> None:
         """Report the instance's state, unless the server agent already has it. Raises `OSError` on failure."""
-        state, now_s = (
-            replace(state, renewal_file=str(self._path(role, "renewal") or "")),
-            active_state.now_s(),
-        )
+        state = replace(state, renewal_file=str(self._path(role, "renewal") or ""))
+        now_s = active_state.now_s()
         is_repeated = self._written is not None and self._written.mode is state.mode is Mode.STANDBY
         if is_repeated and now_s < self._disk_written_s + DISK_EVERY_S and self._write_to_memory(role, state):
             self._written = state

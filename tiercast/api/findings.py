@@ -106,10 +106,8 @@ class Findings:
         self.reports += 1
         path, located = self._locate(finding.path)
         subject = subject or located
-        exact, general = (
-            (finding.rule, path, finding.message),
-            (finding.rule, path, _mask_subject_names(finding.message, subject)),
-        )
+        exact = (finding.rule, path, finding.message)
+        general = (finding.rule, path, _mask_subject_names(finding.message, subject))
         entry = self._entries.get(exact) or self._entries.get(general)
         if entry is None:
             entries = self._errors if finding.severity == "error" else self._warnings

@@ -170,11 +170,9 @@ def _store_token(console: session.Session, name: str, token: str) -> None:
     """Store a token in the context called `name`. If the user selected the system by its address and CA, create the
     context from those values.
     """
-    place, system_context, elsewhere = (
-        contexts.path(console.environment),
-        console.system(),
-        _is_selected_by_address(console),
-    )
+    place = contexts.path(console.environment)
+    system_context = console.system()
+    elsewhere = _is_selected_by_address(console)
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
         context = known.contexts[name] if name in known.contexts and not elsewhere else system_context

@@ -234,10 +234,8 @@ def describe(view: jobs.RunView) -> str:
         cause = ", ".join(filter(None, (cause, f"{view.attempts} attempts")))
     lines = [f"{view.role} on {view.server}: {view.state}{duration}" + (f" ({cause})" if cause else "")]
     if view.truncated:
-        printed_size, total_size = (
-            units.format_size(len(view.output.encode())),
-            units.format_size(view.output_bytes),
-        )
+        printed_size = units.format_size(len(view.output.encode()))
+        total_size = units.format_size(view.output_bytes)
         lines.append(
             f"  [output truncated to the last {printed_size} of {total_size}; see `tiercast logs {view.role}`]"
         )

@@ -62,10 +62,8 @@ def otlp(view: traces.TraceView) -> str:
 
 
 def _spans(view: traces.TraceView) -> Iterator[dict[str, Any]]:
-    cause, own = (
-        trace_context.parse_traceparent(view.caused_by),
-        trace_context.parse_traceparent(view.traceparent),
-    )
+    cause = trace_context.parse_traceparent(view.caused_by)
+    own = trace_context.parse_traceparent(view.traceparent)
     trace = hashlib.sha256(view.rollout.encode()).hexdigest()[:32] if own is None else own.trace
     root = trace_context.derive_span_id(view.rollout)
     before = [step for step in view.critical if step.tier == "mic"]

@@ -178,10 +178,8 @@ def incomplete_groups(old: model.Document, new: model.Document, goal: model.Docu
 
 
 def _pair(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> document_pair.ChangeRuleInput:
-    places, renamed = (
-        (topology.site_by_server(one.document) for one in (old, new)),
-        identities.renamed_sites(old, new),
-    )
+    places = (topology.site_by_server(one.document) for one in (old, new))
+    renamed = identities.renamed_sites(old, new)
     return document_pair.ChangeRuleInput(
         old, new, next(places), next(places), renamed, catalogue, frozenset(), None, {}, {}
     )
@@ -298,10 +296,8 @@ def _check_replaced(
             continue
         staying = [one for one in members if one.server in rule_input.new_places]
         message = f"{_format_roles(successors)} would start without the data of {_format_roles(members)}"
-        steps, forbids = (
-            _steps_to_declare_successor(rule_input, lost, successors),
-            any(_is_declared_successor(rule_input, *one) for one in pairs),
-        )
+        steps = _steps_to_declare_successor(rule_input, lost, successors)
+        forbids = any(_is_declared_successor(rule_input, *one) for one in pairs)
         yield _Obstacle(
             "D15",
             _title(members),

@@ -262,11 +262,9 @@ Placements = Mapping[names.RoleName, Placement]
 
 def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
     """Return the servers whose worker processes may differ. The other servers need no comparison."""
-    result, before, after = (
-        model.changed_names(old.by_server, new.by_server),
-        old.document.servers,
-        new.document.servers,
-    )
+    result = model.changed_names(old.by_server, new.by_server)
+    before = old.document.servers
+    after = new.document.servers
     return result | {
         name
         for name in model.replaced_names(before, after) - result

@@ -63,15 +63,11 @@ def render_difference(difference: diff.Difference, *, full: bool) -> Rendered:
 def encode_plan_json(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
     budget = _SizeBudget(room_bytes)
-    refusals, warnings = (
-        budget.take_fitting("refusals", made.refusals),
-        budget.take_fitting("warnings", made.warnings),
-    )
+    refusals = budget.take_fitting("refusals", made.refusals)
+    warnings = budget.take_fitting("warnings", made.warnings)
     renames = budget.take_fitting("renames", made.renames)
-    absent, differs = (
-        budget.take_fitting("absent", made.absent),
-        _truncate_difference(made.difference, budget),
-    )
+    absent = budget.take_fitting("absent", made.absent)
+    differs = _truncate_difference(made.difference, budget)
     if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
     short = _Plan(made.verdict, differs, refusals, warnings, absent, made.removals, renames, left_out=budget.left_out)

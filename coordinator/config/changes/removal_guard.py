@@ -52,11 +52,9 @@ class Removals(msgspec.Struct, frozen=True):
 
 def count_removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
     """Count what the change from `old` to `new` removes."""
-    before, after, difference = (
-        topology.site_by_server(old),
-        topology.site_by_server(new),
-        renames.merge_renames(difference),
-    )
+    before = topology.site_by_server(old)
+    after = topology.site_by_server(new)
+    difference = renames.merge_renames(difference)
     removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(

@@ -52,10 +52,8 @@ def _display_lines(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
             yield _format_diff_line(lines[start], "", cut=cut)
             start += 1
             continue
-        old_lines, new_lines = (
-            lines[start : start + removed],
-            lines[start + removed : start + removed + added],
-        )
+        old_lines = lines[start : start + removed]
+        new_lines = lines[start + removed : start + removed + added]
         for some, others in ((old_lines, new_lines), (new_lines, old_lines)):
             for index, line in enumerate(some):
                 yield _format_diff_line(line, others[index] if index < len(others) else "", cut=cut)

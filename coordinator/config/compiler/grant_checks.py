@@ -141,10 +141,8 @@ class Checker:
             if name in self._grants:
                 sizes[name] += len(msgspec.json.encode(self._flat.roles[placed.name]))
             definition = self._shared.layout.roles[placed.name].definition
-            key, reports = (
-                (definition, id(placed.params), "keys" in placed.params and placed.server),
-                self._collector.reports,
-            )
+            key = (definition, id(placed.params), "keys" in placed.params and placed.server)
+            reports = self._collector.reports
             if key not in passed:
                 if name in self._grants:
                     self._check_granted_role(name, placed)
@@ -248,10 +246,8 @@ class Checker:
 
     def _variables_at(self, context: values.PlaceholderFiller, path: Path) -> list[Path]:
         """Return where the variables are defined that the value at a source path uses."""
-        written, fresh = (
-            self._origins.nearest_value(path),
-            _SectionFiller(context.shared, context.role.site, context.scopes),
-        )
+        written = self._origins.nearest_value(path)
+        fresh = _SectionFiller(context.shared, context.role.site, context.scopes)
         if isinstance(written, str):
             fresh.text(written, placeholders.FillingComponent.COMPILER, typed=True)
         return sorted(fresh.used.values(), key=findings.format_path)[:3]
@@ -320,10 +316,8 @@ class Checker:
         for server, use in uses.items():
             assert server is not None
             for placed in expanded.by_server.get(server, ()):
-                name, role = (
-                    applications.of_role(self._flat, placed.name),
-                    self._shared.layout.roles[placed.name],
-                )
+                name = applications.of_role(self._flat, placed.name)
+                role = self._shared.layout.roles[placed.name]
                 if placed.enabled and name in self._grants and role.anchor is None:
                     message = f"the grant of {name} does not allow {placed.name} on {server}, which runs {use}"
                     self._collector.error(grants.RULE, role.placed_at, message, "place the role on another server")

@@ -201,10 +201,8 @@ def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -
     if name == "format":
         _check_format(str(value), others)
     elif name == "replace":
-        old, new = (
-            kwargs.get("old", args[1] if args[1:] else ""),
-            kwargs.get("new", args[2] if args[2:] else ""),
-        )
+        old = kwargs.get("old", args[1] if args[1:] else "")
+        new = kwargs.get("new", args[2] if args[2:] else "")
         _check_size(str(value).count(str(old)) * (len(str(new)) - len(str(old))))
     elif name in {"join", "indent", "tojson"}:
         width = max((other if isinstance(other, int) else len(str(other)) for other in others), default=0)

@@ -58,10 +58,8 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         return self.getitem(obj, attribute)
 
     def getitem(self, obj: Any, argument: Any) -> Any:
-        obj, key = (
-            late_values.fill_placement(template_values.spelling_of(obj)),
-            late_values.fill_placement(failed_conversions.reject(argument)),
-        )
+        obj = late_values.fill_placement(template_values.spelling_of(obj))
+        key = late_values.fill_placement(failed_conversions.reject(argument))
         if isinstance(obj, str):
             late_values.warn_if_placeholder("an index", obj)
         if isinstance(obj, dict) and key not in obj:

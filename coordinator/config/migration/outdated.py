@@ -16,10 +16,8 @@ _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 def context_update_commands(old: model.Document, new: model.Document) -> Iterator[str]:
     """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
-    before, after = (
-        admin_access.endpoints(_expand_client_facing(old)),
-        admin_access.endpoints(_expand_client_facing(new)),
-    )
+    before = admin_access.endpoints(_expand_client_facing(old))
+    after = admin_access.endpoints(_expand_client_facing(new))
     known = {endpoint.url for endpoint in after}
     for endpoint in before:
         if endpoint.url in known or not after:

@@ -121,17 +121,13 @@ def find_omittable_parts(documents: Sequence[model.Document], *, servers_too: bo
     first, *others = documents
     if any((one.templates, one.aliases, one.requirements) != _shared(first) for one in others):
         return OmittedParts()
-    needed, referenced = (
-        frozenset(first.requirements.every_communication_site),
-        _collect_references(documents),
-    )
+    needed = frozenset(first.requirements.every_communication_site)
+    referenced = _collect_references(documents)
     places = [topology.site_by_server(one) for one in documents]
     roles: dict[names.RoleName, model.Role] = {}
-    lists, omitted_servers, at = (
-        {},
-        dict[names.ServerName, model.Server](),
-        dict[names.ServerName, names.SiteName](),
-    )
+    lists = {}
+    omitted_servers = dict[names.ServerName, model.Server]()
+    at = dict[names.ServerName, names.SiteName]()
     for site, servers in first.structure.items():
         for server, placed in servers.items():
             same = all(where.get(server) == site for where in places) and all(

@@ -26,10 +26,8 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
     if not (has_references or expansion.has_parameter(plan_input.goal, "standby_on")):
         return kinds.Proposal(draft)
     draft = model.normalise(draft, plan_input.active.document)
-    expanded, sites = (
-        expansion.expand(draft, earlier=plan_input.active.document),
-        topology.site_by_server(draft),
-    )
+    expanded = expansion.expand(draft, earlier=plan_input.active.document)
+    sites = topology.site_by_server(draft)
     roles: dict[names.RoleName, model.Role] = {}
     for placed in expansion.unresolved_programs(draft):
         unresolved = references.in_params(placed.params) - placed.references.keys()

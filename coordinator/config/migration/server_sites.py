@@ -16,10 +16,8 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
     """Propose the next step for each server that changes its site. One step removes the server from its old site,
     and a later step places the server on the new site.
     """
-    before, after = (
-        topology.site_by_server(plan_input.active.document),
-        topology.site_by_server(plan_input.goal.document),
-    )
+    before = topology.site_by_server(plan_input.active.document)
+    after = topology.site_by_server(plan_input.goal.document)
     older_placements = [(live.servers, topology.site_by_server(live.document)) for live in plan_input.observed.live[1:]]
     notes, awaited, places_a_server = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}

@@ -137,10 +137,8 @@ def _precondition(
     states: tuple[str, ...],
     condition: str,
 ) -> kinds.Precondition:
-    text, state = (
-        f"{placed.name} on {server} {condition}",
-        plan_input.observed.facts.get(state_key(placed.name, server), ""),
-    )
+    text = f"{placed.name} on {server} {condition}"
+    state = plan_input.observed.facts.get(state_key(placed.name, server), "")
     if state in states:
         return kinds.Precondition(text)
     problem = f"its state is {state}" if state else "not yet"

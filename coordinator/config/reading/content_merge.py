@@ -119,10 +119,8 @@ def _merge_grant_list(old: list[Any], one: list[Any], other: list[Any]) -> list[
     sides have added or removed the same entry, `other` has revised the edit of `one`, whose other additions therefore
     lapse.
     """
-    removed, added = (
-        [entry for entry in old if entry not in one],
-        [entry for entry in one if entry not in old],
-    )
+    removed = [entry for entry in old if entry not in one]
+    added = [entry for entry in one if entry not in old]
     is_revised = any(entry not in other for entry in removed) or any(entry in other for entry in added)
     return [entry for entry in other if entry not in removed] + ([] if is_revised else added)
 

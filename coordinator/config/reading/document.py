@@ -294,10 +294,8 @@ def _report_type_errors(
         elif (whole or not fault.missing) and not _is_under_any(fault.path, lost.stand_ins):
             message, hint = fault.message, fault.hint
             if fault.at_key and not is_source and source.schema_allows_key(fault.path):
-                message, hint = (
-                    f"the key {fault.path[-1]!r} requires `schema: {model.SOURCE_SCHEMA}`",
-                    shape_hints.UPGRADE,
-                )
+                message = f"the key {fault.path[-1]!r} requires `schema: {model.SOURCE_SCHEMA}`"
+                hint = shape_hints.UPGRADE
             finding = findings.Finding(_RULE_OF_MISSING.get(fault.missing, "S00"), "error", fault.path, message, hint)
             collector.add(_add_position(parts, finding, key=fault.at_key))
 

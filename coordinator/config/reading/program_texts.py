@@ -52,10 +52,8 @@ def _scalars_matching(
 
 def _programs(document: Mapping[str, Any]) -> Iterator[tuple[findings.Path, dict[str, Any]]]:
     """Yield the path and the parameters of each template and role that runs a program."""
-    templates, site_templates = (
-        _dict_or_empty(document.get("templates")),
-        _dict_or_empty(document.get("site_templates")),
-    )
+    templates = _dict_or_empty(document.get("templates"))
+    site_templates = _dict_or_empty(document.get("site_templates"))
     owners: list[tuple[findings.Path, object, object]] = [
         ((section,), document.get(section), None) for section in ("templates", "roles")
     ]

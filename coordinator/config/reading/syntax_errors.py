@@ -67,10 +67,8 @@ def explain(error: yaml.YAMLError, text: str, lines_before: int) -> ParseError:
     """
     forbidden = _FORBIDDEN.search(text)
     if isinstance(error, yaml.reader.ReaderError) and forbidden:
-        line, column = (
-            text.count("\n", 0, forbidden.start()),
-            forbidden.start() - text.rfind("\n", 0, forbidden.start()),
-        )
+        line = text.count("\n", 0, forbidden.start())
+        column = forbidden.start() - text.rfind("\n", 0, forbidden.start())
         return ParseError(
             (line + 1, column),
             f"the control character U+{ord(forbidden[0]):04X} is not allowed in a document",

@@ -150,10 +150,8 @@ def check_dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the master site has a domain centre (rule S11)."""
     for name in masters(judged.document)[:1]:
         if name not in judged.doubt.sites and not rule_input.count_of_type(judged, core_params.DC, name):
-            message, hint = (
-                f"the master site {name} has no domain centre (role type dc)",
-                "add a role of type dc",
-            )
+            message = f"the master site {name} has no domain centre (role type dc)"
+            hint = "add a role of type dc"
             missing = findings.Finding("S11", "error", ("sites", name), message, hint)
             collector.add(_missing_role_finding(judged, core_params.DC, missing, name))
 

@@ -43,10 +43,8 @@ def _report_unresolved(
         cause = "it refers to the role itself"
         hint = "write {address}" if reference.startswith("address:") else "write the port number"
     elif target.server is None and not scope.doubt.misnamed:
-        cause, hint = (
-            f"the role {name} is not placed on a server",
-            "place the role on a server in `structure`",
-        )
+        cause = f"the role {name} is not placed on a server"
+        hint = "place the role on a server in `structure`"
     elif target.address:
         cause, hint = f"the document defines no port for {name}", f"set `port` in the params of {name}"
         if target.type == references.PROCESS:

@@ -86,10 +86,8 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
 
 
 def _has_keep(document: model.Document, application: str) -> bool:
-    section, own = (
-        rollout_settings.of_application(document, application),
-        document.applications.get(application),
-    )
+    section = rollout_settings.of_application(document, application)
+    own = document.applications.get(application)
     is_written = section != model.Rollout() or document.rollout is not None or bool(own and (own.rollout or own.window))
     return section.keep > 0 and (is_written or maintenance_windows.has_site_windows(document))
 

@@ -17,10 +17,8 @@ def check(scope: rule_input.Scope, collector: findings.Findings) -> None:
     standbys = site_heartbeat.sites_with_standbys(scope.expanded) if texts else {}
     shortest_s, longest_s = limits.HEARTBEAT_S, site_heartbeat.LONGEST_S
     for name, text in texts.items():
-        path, hint = (
-            ("sites", name, "labels", site_heartbeat.LABEL),
-            f"write a duration from {shortest_s:g}s to {longest_s:g}s",
-        )
+        path = ("sites", name, "labels", site_heartbeat.LABEL)
+        hint = f"write a duration from {shortest_s:g}s to {longest_s:g}s"
         try:
             seconds = units.parse_duration_s(text)
         except ValueError:

@@ -24,10 +24,8 @@ class _Cache:
 
 def rank(ctx: context.RequestContext, site: names.SiteName, digest: str) -> admission.Rank:
     """Return the rank of the transfer of an artifact to a site."""
-    record, now = (
-        next((one for one in ctx.state.rollouts_in_progress if not one.activated), None),
-        ctx.clock.wall(),
-    )
+    record = next((one for one in ctx.state.rollouts_in_progress if not one.activated), None)
+    now = ctx.clock.wall()
     cache = _cache(ctx, record)
     if record is not None and site in cache.stages and not site_access.is_active(ctx, site, digest):
         period = record.policy.window
@@ -70,10 +68,8 @@ def _earliest_restart(
     """Return the Unix time from which a site may restart under these conditions, or 0 if it may do so now."""
     start = max(now, restart_status.frozen_until(ctx, owed, site))
     if owed.period:
-        window, zone = (
-            maintenance_windows.Window.parse(owed.period),
-            rollout_settings.timezone(ctx.state.document, site),
-        )
+        window = maintenance_windows.Window.parse(owed.period)
+        zone = rollout_settings.timezone(ctx.state.document, site)
         if not window.is_open(start, zone):
             start = window.next_opening(start, zone).timestamp()
     return start if start > now else 0.0

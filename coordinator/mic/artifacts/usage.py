@@ -83,11 +83,9 @@ async def role_usages(ctx: context.RequestContext, sites: Container[str] | None 
     """Return all roles that run an artifact or should run one, or only those at `sites`."""
     if not catalogue.from_context(ctx).records and not artifact_references.may_be_in(ctx.state.body):
         return []
-    view, active, result = (
-        ctx.convergence,
-        await references_by_server(ctx, ctx.state.version.revision),
-        list[RoleUsage](),
-    )
+    view = ctx.convergence
+    active = await references_by_server(ctx, ctx.state.version.revision)
+    result = list[RoleUsage]()
     for entry, facts in [
         (entry, view.facts[server]) for server, entry in view.targets.items() if sites is None or entry.site in sites
     ]:

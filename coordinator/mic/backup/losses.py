@@ -130,12 +130,10 @@ async def _download(ctx: context.RequestContext, relay: master.Relay, digest: st
     """Download a packed artifact into the folder of partial packs, and return the pack's id. An earlier download of
     the same pack is resumed.
     """
-    artifacts, offset, length, pack_id = (
-        catalogue.from_context(ctx).artifact_cache.store,
-        0,
-        CHUNK_MIN_BYTES,
-        "",
-    )
+    artifacts = catalogue.from_context(ctx).artifact_cache.store
+    offset = 0
+    length = CHUNK_MIN_BYTES
+    pack_id = ""
     while True:
         if bytes_per_s := site_budget.bytes_per_s(ctx, relay.site):
             length = min(length, int(bytes_per_s * pacing.PIECE_S))

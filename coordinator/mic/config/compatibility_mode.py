@@ -194,10 +194,8 @@ async def switch(
         ctx.require_writable()
         current = ctx.state
         assert current.content.target is not None
-        target, mode = (
-            current.content.target.content,
-            request.release if request.enabled else compatibility.OFF,
-        )
+        target = current.content.target.content
+        mode = request.release if request.enabled else compatibility.OFF
         earlier = with_system_mode_0_3(ctx, current.content.target.published_mode or compatibility.OFF)
         before = _Modes(earlier, target.recent_mode, _commands_mode(is_on=target.commands_0_6))
         modes = _select(before, mode)

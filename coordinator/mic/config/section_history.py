@@ -26,10 +26,8 @@ async def edited_sections(ctx: context.RequestContext, old: int, new: int) -> fr
     """Return the sections in which two stored revisions differ. If either has lost its source, return the applications
     whose compiled parts differ.
     """
-    before, after = (
-        await kept_source.files_of_revision(ctx, old),
-        await kept_source.files_of_revision(ctx, new),
-    )
+    before = await kept_source.files_of_revision(ctx, old)
+    after = await kept_source.files_of_revision(ctx, new)
     if kept_source.is_source(before) and kept_source.is_source(after):
         return await differing_sections(before, after)
     return await recompiled_applications(ctx, old, new)

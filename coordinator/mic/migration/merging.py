@@ -266,10 +266,8 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
     record, migration, documents = before.in_progress, before.migration, before.documents
     if record is None or migration is None or documents is None:
         return
-    active, known = (
-        ctx.state.version.revision,
-        await _last_migration_aware_revision(ctx, record.base.revision),
-    )
+    active = ctx.state.version.revision
+    known = await _last_migration_aware_revision(ctx, record.base.revision)
     previous = None if known == active else await ctx.document(known)
     if previous is None:
         return

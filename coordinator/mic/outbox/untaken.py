@@ -69,10 +69,8 @@ def found_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem
         elif one.waiting.age_s > backlogs.PROBLEM_S:
             neglected.setdefault(one.owner.template, []).append(one)
     for template, outboxes in neglected.items():
-        waiting, name = (
-            backlog.combine_backlogs([one.waiting for one in outboxes]),
-            upward_keys.format_key(template),
-        )
+        waiting = backlog.combine_backlogs([one.waiting for one in outboxes])
+        name = upward_keys.format_key(template)
         servers = wording.listing(sorted({one.owner.server for one in outboxes}))
         yield problems.OpenProblem(
             f"{problems.OUTBOX}/untaken/{name}",

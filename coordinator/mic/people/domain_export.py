@@ -39,10 +39,8 @@ async def export(
     domain = stored_accounts.resolve_domain(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.require_writable()
-        domain_accounts, entities = (
-            await accounts.list_accounts(ctx.store, domain),
-            await accounts.entities(ctx.store, domain),
-        )
+        domain_accounts = await accounts.list_accounts(ctx.store, domain)
+        entities = await accounts.entities(ctx.store, domain)
         stored_accounts.check_token_scopes(
             caller, *(item.rank for item in domain_accounts)
         )  # the hashes allow offline guessing
@@ -131,18 +129,14 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
             raise errors.UsageError(
                 f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
             )
-        name, note = (
-            stored_accounts.validate_name(carried_person.name),
-            stored_accounts.validate_note(carried_person.note),
-        )
+        name = stored_accounts.validate_name(carried_person.name)
+        note = stored_accounts.validate_note(carried_person.note)
         rank, sites = accounts.rank(carried_person.role), site_limits.to_stored(carried_person.sites or None)
         site_limits.reject_limited_admin(name, rank, sites)
         result.append(accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites))
     for entity in file.entities:
-        name, role = (
-            stored_accounts.validate_name(entity.name, "an entity"),
-            stored_accounts.validate_name(entity.role, "a role"),
-        )
+        name = stored_accounts.validate_name(entity.name, "an entity")
+        role = stored_accounts.validate_name(entity.role, "a role")
         result.append(accounts.EntityRecord(domain, name, role, stored_accounts.validate_note(entity.note), wall, by))
     if len({_display_name(record) for record in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")

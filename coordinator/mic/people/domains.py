@@ -64,10 +64,8 @@ async def attach_entity(
     reached its limit of entities.
     """
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
-    name, note = (
-        stored_accounts.validate_name(request.name, "an entity"),
-        stored_accounts.validate_note(request.note),
-    )
+    name = stored_accounts.validate_name(request.name, "an entity")
+    note = stored_accounts.validate_note(request.note)
     async with ctx.write_lock:
         ctx.require_writable()
         _check_role_runs(ctx, caller, request.role)
@@ -157,10 +155,8 @@ async def read_contents(ctx: context.RequestContext, leaving: Iterable[str] = ()
             *attached.get(role, ()),
             accounts.qualified_name(entity.name, entity.domain, master),
         )
-    account_counts, entity_counts = (
-        Counter(item.domain for item in people),
-        Counter(item.domain for item in entities),
-    )
+    account_counts = Counter(item.domain for item in people)
+    entity_counts = Counter(item.domain for item in entities)
     inhabited = {
         domain: " and ".join(
             wording.count(number, *words)

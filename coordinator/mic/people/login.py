@@ -77,10 +77,8 @@ async def create_first_admin(
             "only the one-time secret of `server init` can create the first account",
             hint="log in with a name and password",
         )
-    name, ttl_s = (
-        stored_accounts.validate_name(request.name),
-        tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S),
-    )
+    name = stored_accounts.validate_name(request.name)
+    ttl_s = tokens.validate_ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     plain = passwords.validate(request.password, name)
     ctx.require_writable()
     stored = await ctx.password_workers.hash(plain)

@@ -152,10 +152,8 @@ async def create(
         )
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     token_scopes = _scopes_for_new_token(request.scopes, caller.person)
-    ttl_s, note = (
-        validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S),
-        stored_accounts.validate_note(request.note),
-    )
+    ttl_s = validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S)
+    note = stored_accounts.validate_note(request.note)
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
         ctx.require_writable()
@@ -175,10 +173,8 @@ async def create(
         record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         if added is not None:
-            operations, text = (
-                [*stored_accounts.put_operations(added), *operations],
-                f"added {added.name}, and {text}",
-            )
+            operations = [*stored_accounts.put_operations(added), *operations]
+            text = f"added {added.name}, and {text}"
         scope_list = ", ".join(map(str, token_scopes))
         await stored_accounts.commit(
             ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text

@@ -63,11 +63,9 @@ async def reconcile(tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> 
 
 
 async def _load(ctx: context.RequestContext) -> None:
-    stored, boxes, queues = (
-        ctx.component(_Stored),
-        ctx.component(outbox.Outboxes),
-        ctx.component(deferrals.Queues),
-    )
+    stored = ctx.component(_Stored)
+    boxes = ctx.component(outbox.Outboxes)
+    queues = ctx.component(deferrals.Queues)
     notices, deferred = await stored.notices.load(ctx), await stored.deferred.load(ctx)
     earlier = {name: one.as_receiver() for name, one in (await stored.destinations.load(ctx)).items()}
     for name, receiver in {**earlier, **receivers.of_document(ctx.state.document)}.items():

@@ -308,10 +308,8 @@ class SiteObservation:
             server, ack = self._reports.get(name, (None, None))
             if server is None or ack is None or any(role_states.from_ack(one).is_problem for one in ack.roles):
                 return False
-            facts, progress = (
-                self._observed.facts[server],
-                health.server_condition(self._ctx, server).progress,
-            )
+            facts = self._observed.facts[server]
+            progress = health.server_condition(self._ctx, server).progress
             is_starting = progress == conditions.CHANGING and ack.code not in messages.FETCHING
             has_just_finished = facts.sync is convergence.Sync.CONVERGED and now - facts.since < GROUP_LAG_S
             is_changing = is_changing or is_starting or has_just_finished
@@ -335,11 +333,9 @@ def _backlog_problem(server: str, known: backlog.Backlog | None) -> _Problem | N
     if not (known.is_full or known.damaged_files or is_large or known.age_s > BACKLOG_S):
         return None
     waiting = f"the backlog is {known.summary}, and {wording.count(int(known.age_s // 60), 'minute')} old"
-    severity, state, cause = (
-        problems.WARNING,
-        "has a backlog",
-        "; ".join(filter(None, (waiting, known.cause))),
-    )
+    severity = problems.WARNING
+    state = "has a backlog"
+    cause = "; ".join(filter(None, (waiting, known.cause)))
     if known.is_full:
         severity, state = problems.CRITICAL, "is full"
     elif known.damaged_files:

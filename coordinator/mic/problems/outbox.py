@@ -185,10 +185,8 @@ class ReceiverOutbox:
             message = self._next_periodic_message(wall, now) or self._next_update(wall, now)
         if message is not None:
             is_brief = bool(self._failures.get(message.group, _NO_FAILURE).rejections)
-            self._sending, self._last_group = (
-                msgspec.structs.replace(message, is_brief=is_brief),
-                message.group,
-            )
+            self._sending = msgspec.structs.replace(message, is_brief=is_brief)
+            self._last_group = message.group
         return self._sending
 
     def _next_update(self, wall: float, now: float) -> Message | None:

@@ -103,11 +103,9 @@ class ActiveRoles:
         if the commit fails.
         """
         standby_groups = await self._current_groups()
-        machine, failover_state, now = (
-            self._machine,
-            self._ctx.component(failover.FailoverState),
-            self._ctx.clock.monotonic(),
-        )
+        machine = self._machine
+        failover_state = self._ctx.component(failover.FailoverState)
+        now = self._ctx.clock.monotonic()
         if not standby_groups and not machine.participants:
             return
         fleet = self._current_fleet()
@@ -202,10 +200,8 @@ class ActiveRoles:
     def _names(self) -> naming.Names:
         expanded = self._ctx.state.expanded
         if self._named[0] is not expanded:
-            self._named, self._described = (
-                (expanded, naming.Names.from_revision(expanded, self._named[1])),
-                {},
-            )
+            self._named = (expanded, naming.Names.from_revision(expanded, self._named[1]))
+            self._described = {}
         return self._named[1]
 
     async def _current_groups(self) -> Mapping[str, standby.StandbyGroup]:
@@ -213,10 +209,8 @@ class ActiveRoles:
         included as long as one of its instances still exists.
         """
         formed = {name for name, one in self._machine.participants.items() if one.record.instances}
-        standby_groups, expanded = (
-            dict(await self._revisions.standby_groups(formed)),
-            self._ctx.state.expanded,
-        )
+        standby_groups = dict(await self._revisions.standby_groups(formed))
+        expanded = self._ctx.state.expanded
         for name, participant in self._machine.participants.items():
             record = participant.record
             holder = record.holder or next(iter(record.synced), None)

@@ -173,10 +173,8 @@ async def _document(
     """Return a site's document, or None if it has not arrived. The coordinator's server keeps its current address,
     because the restore may have changed that address.
     """
-    body, own = (
-        ctx.master.offers.bodies.get(offered.content.digest),
-        ctx.state.document.servers.get(ctx.deps.server),
-    )
+    body = ctx.master.offers.bodies.get(offered.content.digest)
+    own = ctx.state.document.servers.get(ctx.deps.server)
     if body is None or own is None:
         return None
 

@@ -45,11 +45,9 @@ async def targets(ctx: context.RequestContext, caller: context.Caller, request: 
     """Return the selected servers that the caller can see. Raises `NotFoundError` if a selector matches nothing."""
     fields, visible = msgspec.structs.asdict(request), visibility.sites(ctx, caller.person)
     role = fields.pop("role")
-    selector, document, sites = (
-        selection.Selector(**fields),
-        ctx.state.document,
-        _visible_server_sites(ctx, caller),
-    )
+    selector = selection.Selector(**fields)
+    document = ctx.state.document
+    sites = _visible_server_sites(ctx, caller)
     if role:
         hosts = _servers_with_short_name(ctx, caller, role, selector) or [
             _locate_program_role(ctx, caller, role, request.server).server
@@ -65,10 +63,8 @@ async def targets(ctx: context.RequestContext, caller: context.Caller, request: 
     )
     if not selected:
         raise errors.NotFoundError("no server matches all the selectors")
-    online, consents = (
-        _online(ctx),
-        {one: exec_policy.site_permissions(document, sites[one]) for one in selected},
-    )
+    online = _online(ctx)
+    consents = {one: exec_policy.site_permissions(document, sites[one]) for one in selected}
     ids = {expected.name: server_id for server_id, expected in ctx.convergence.targets.items()}
     return remote.Targets(
         tuple(
@@ -209,11 +205,9 @@ async def _audit_and_start_sessions(
     task: _Task,
 ) -> remote.Sessions:
     """Write the request to the audit log, and start a session on each server that is online and has none yet."""
-    table, sites, summary = (
-        ctx.component(sessions.SessionTable),
-        _visible_server_sites(ctx, caller),
-        audit_entries.printable(task.summary),
-    )
+    table = ctx.component(sessions.SessionTable)
+    sites = _visible_server_sites(ctx, caller)
+    summary = audit_entries.printable(task.summary)
     suffix = f"#{request.number}" if isinstance(request, remote.Connect) else ""
     keys = {_Server(server): server + suffix for server in servers}
     _check_visible(sites, list(keys))

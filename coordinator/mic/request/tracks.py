@@ -195,10 +195,8 @@ def project_state(state: mic_state.State, track: str, applications: frozenset[st
         early, restart_policy = target.early, _joint_restart_policy(target, parts)
     else:
         own = parts[0] if parts else objects.Application(track)
-        early, restart_policy = (
-            own.early,
-            own.restart_policy or (objects.RestartPolicy("") if pending else None),
-        )
+        early = own.early
+        restart_policy = own.restart_policy or (objects.RestartPolicy("") if pending else None)
     newest = next(iter(history_of_applications(state, applications)), None)
     content = msgspec.structs.replace(
         target,

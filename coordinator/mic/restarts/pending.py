@@ -323,10 +323,8 @@ def postponed_fix(
     changes: Sequence[objects.PendingChange],
 ) -> int:
     """Return the revision of the urgent fix that would wait for the later of a server's `changes`, or 0."""
-    restart_policy, site = (
-        target.restart_policy or objects.RestartPolicy(""),
-        ctx.convergence.targets[server].site,
-    )
+    restart_policy = target.restart_policy or objects.RestartPolicy("")
+    site = ctx.convergence.targets[server].site
     fix = restarts.postponed_fix(
         changes,
         is_halted=tracks.held_by_other_track(ctx).halts(server) or restart_policy.hold.halts(server),
@@ -363,10 +361,8 @@ def drop_started(ctx: context.RequestContext, changes: Sequence[PendingChange]) 
     }
 
     def owes(server: names.ServerName, change: objects.PendingChange) -> bool:
-        revision, links = (
-            running_revision(ctx, known[server], change.application),
-            view.facts[known[server]].links,
-        )
+        revision = running_revision(ctx, known[server], change.application)
+        links = view.facts[known[server]].links
         if change.withdrawn:  # an offline canary may have started the revision without reporting it
             return revision == change.revision or (revision < change.revision and not links)
         return returning.get((server, revision), revision) < change.revision

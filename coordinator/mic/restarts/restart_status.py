@@ -62,10 +62,8 @@ def _describe_undelivered(ctx: context.RequestContext, server: names.ServerId, r
     Return an empty string if the server has both, and will therefore restart without reconnecting.
     """
     ack = ctx.convergence.facts[server].ack
-    awaited, when = (
-        0 if ack is None else restarts.awaited_revision(ack),
-        _describe_timing(ctx, restart, server),
-    )
+    awaited = 0 if ack is None else restarts.awaited_revision(ack)
+    when = _describe_timing(ctx, restart, server)
     name, known = (_name_of_awaited(ctx, restart, revision) for revision in (restart.revision, awaited))
     if ack is None or awaited != restart.revision:
         missing = "the latest revision" if known == name else f"revision {name}"

@@ -77,11 +77,9 @@ async def secrets_of_waiting_servers(ctx: context.RequestContext) -> list[tuple[
     """Return the servers that wait for a change, each with the secrets of all servers in the revision that it runs."""
     cache, result = ctx.component(_EarlierSecretsCache), list[tuple[names.ServerId, _ByServer]]()
     async with cache.lock:
-        running, records, known = (
-            pending.earlier_running_revisions(ctx),
-            ctx.state.records,
-            dict[names.Digest, _ByServer](),
-        )
+        running = pending.earlier_running_revisions(ctx)
+        records = ctx.state.records
+        known = dict[names.Digest, _ByServer]()
         for revision, servers in running.items():
             digest = records[revision].digest
             known[digest] = (

@@ -27,10 +27,8 @@ async def list_secrets(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
 ) -> secrets.Listing:
     """List the secrets, including those that the active revision uses but the store has lost."""
-    stored, pins = (
-        await records.load(ctx, arguments.prefix[: limits.STORE_KEY_BYTES // 8]),
-        revisions.active_pins(ctx),
-    )
+    stored = await records.load(ctx, arguments.prefix[: limits.STORE_KEY_BYTES // 8])
+    pins = revisions.active_pins(ctx)
     uses = collections.Counter(
         reference.name for reference, _placed in secret_references.references_with_roles(ctx.state.expanded)
     )

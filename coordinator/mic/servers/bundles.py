@@ -82,10 +82,8 @@ async def create(ctx: context.RequestContext, caller: context.Caller, request: a
         detail = f"created a bundle of revision {content.version.revision} for the site {site}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     artifacts = tuple(sorted(bundle.artifacts.values()))
-    servers, owes = (
-        tuple(sorted(members.values())),
-        restart_status.describe_for_site(ctx, members, is_delivered=True),
-    )
+    servers = tuple(sorted(members.values()))
+    owes = restart_status.describe_for_site(ctx, members, is_delivered=True)
     has_window = not members.keys().isdisjoint(restart_status.waiting_for_windows(ctx))
     return api.BundleView(site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window)
 
@@ -168,10 +166,8 @@ async def record_acks(
         receipt = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.RefusedError("the content of the receipt cannot be read") from error
-    members, roles = (
-        _enrolled_site_servers(ctx, author.site),
-        ctx.state.expanded.by_server.get(author.name, ()),
-    )
+    members = _enrolled_site_servers(ctx, author.site)
+    roles = ctx.state.expanded.by_server.get(author.name, ())
     is_relay = any(role.type == core_params.IC and role.enabled for role in roles)
     acks = {
         row.server: row.ack

@@ -73,10 +73,8 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: a
             hint="log in again",
         )
     current = await _require_unchanged_settings(ctx, pending)
-    code, secret = (
-        _extract_authorization_code(request.query, pending, current.issuer),
-        await access.client_secret(ctx, current),
-    )
+    code = _extract_authorization_code(request.query, pending, current.issuer)
+    secret = await access.client_secret(ctx, current)
     async with access.connect_to_provider(ctx, caller, current) as provider:
         identity = await provider.identify(pending, code, secret, ctx.clock.wall())
     async with ctx.write_lock:

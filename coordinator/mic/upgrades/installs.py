@@ -77,10 +77,8 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
     )
     if not join_lines.proofs_equal(hashlib.sha256(line.text.encode()).hexdigest().encode(), request.ticket.encode()):
         raise errors.UnauthenticatedError("the join token is wrong", hint="copy the whole line again")
-    token, hint = (
-        await join_tokens.read(ctx.store, request.id),
-        "create a new line with `tiercast token create --install`",
-    )
+    token = await join_tokens.read(ctx.store, request.id)
+    hint = "create a new line with `tiercast token create --install`"
     reference = None if token is None else artifact_references.parse(token.release)
     if token is None or reference is None:
         raise errors.NotAllowedError("this join token is unknown or does not permit a download", hint=hint)

@@ -170,10 +170,8 @@ async def _send_interim_revision(
     status: server_status.Status,
 ) -> None:
     """Send a server the interim revision for what it runs, unless it runs that already."""
-    document, version = (
-        await _build_interim_document(ctx, status, progress.release),
-        release_labels.version(progress.release),
-    )
+    document = await _build_interim_document(ctx, status, progress.release)
+    version = release_labels.version(progress.release)
     if document is None:
         progress.state, progress.is_settled = upgrades.FAILED, True
         progress.detail = f"the history no longer has the revision that it runs; {BY_HAND}"

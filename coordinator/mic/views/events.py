@@ -52,10 +52,8 @@ def take_snapshot(
     If `unwell` is given, the snapshot omits the converged servers, except those that `unwell` names.
     """
     observed, current = ctx.convergence, ctx.state
-    rollout_entry, record = (
-        current.rollouts.get(current.rollout),
-        current.records.get(current.version.revision),
-    )
+    rollout_entry = current.rollouts.get(current.rollout)
+    record = current.records.get(current.version.revision)
     now = None if rollout_entry is None else rollout_history.with_current_state(ctx, rollout_entry)
     facts, good, targets = observed.facts, observed.is_converged_without_warning, observed.targets
     if unwell is not None:

@@ -82,11 +82,9 @@ def take_snapshot(
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
-    remember, nothing_owed, seen_of = (
-        ctx.convergence.state_to_store,
-        names.RolloutId(""),
-        convergence.Seen,
-    )
+    remember = ctx.convergence.state_to_store
+    nothing_owed = names.RolloutId("")
+    seen_of = convergence.Seen
     restated, result = versions.needs_ack_translation(protocol), dict[str, records.LastKnownSiteState]()
     for site, servers in (places or ServersBySite()).sites(ctx).items():
         rows: dict[names.ServerId, convergence.Seen] = {}
@@ -103,10 +101,8 @@ def take_snapshot(
                 continue
             if ack is not None and (report := facts.report) and report is not ack and not report.roles:
                 ack = msgspec.structs.replace(ack, level=report.level)  # the next leader needs it too
-            ack, last = (
-                _shorten_ack(ack, protocol),
-                wall if facts.links else wall - max(0.0, now - facts.since),
-            )
+            ack = _shorten_ack(ack, protocol)
+            last = wall if facts.links else wall - max(0.0, now - facts.since)
             seen = remember(server, ack, last)
             if ack is not None or seen != convergence.Seen(None, last):
                 rows[server] = seen

@@ -35,11 +35,9 @@ class _Progress:
 
 async def reconcile(ctx: context.RequestContext) -> float:
     """Ask the servers that are due, store the facts if necessary, and return the seconds until the next pass."""
-    table, progress, now = (
-        ctx.component(machine_table.MachineFactsTable),
-        ctx.component(_Progress),
-        ctx.clock.monotonic(),
-    )
+    table = ctx.component(machine_table.MachineFactsTable)
+    progress = ctx.component(_Progress)
+    now = ctx.clock.monotonic()
     if not table.is_loaded:
         table.load({item.key: item.value for item in (await ctx.store.scan(machine_table.PREFIX)).items})
         progress.saved_at = now - SAVE_S + machine_table.SHORTEST_S

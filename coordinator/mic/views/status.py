@@ -279,10 +279,8 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     if (staged := _oldest_staged(ctx)) is None:
         return None
     ctx, record = staged
-    counts, (blocking, absent) = (
-        ctx.convergence.expected.reached_servers_summary,
-        _blocking_and_offline_servers(ctx, ahead=True),
-    )
+    counts = ctx.convergence.expected.reached_servers_summary
+    (blocking, absent) = _blocking_and_offline_servers(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
         version=record.version,

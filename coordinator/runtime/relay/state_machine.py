@@ -269,10 +269,8 @@ class Relay:
         self, server: names.ServerId, number: int, verb: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send the relay's own request to one of its servers. The result arrives as `Answered(number, ...)`."""
-        child, owner = (
-            self.publisher.newest_child_on_server(server, messages.ChildKind.SHELL),
-            requests.Requester(None, number),
-        )
+        child = self.publisher.newest_child_on_server(server, messages.ChildKind.SHELL)
+        owner = requests.Requester(None, number)
         down = None if child is None else child.link
         return tuple(self._process(self.asks.ask(owner, down, verb, server, data, now), now))
 

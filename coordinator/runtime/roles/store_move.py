@@ -87,10 +87,8 @@ class StoreMove:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
-        etcd_access, encrypted_keys = (
-            engine.load_etcd_settings(self._local_state.root),
-            await store.get(keys.encrypted_ca_keys_key(server)),
-        )
+        etcd_access = engine.load_etcd_settings(self._local_state.root)
+        encrypted_keys = await store.get(keys.encrypted_ca_keys_key(server))
         if etcd_access is None or encrypted_keys is None:
             raise errors.NotFoundError(
                 "the store has no encrypted copy of the CA and signing keys for the new coordinator server"

@@ -132,10 +132,8 @@ class CertificateManager:
         if authority_keys is None or authority_keys.ca_pem.strip() != self._local_state.own.roots[-1].strip():
             return None
         key = certificates.new_key()
-        wall, host_names = (
-            self._context.clock.wall(),
-            [self._context.server, "localhost", *self._public_names],
-        )
+        wall = self._context.clock.wall()
+        host_names = [self._context.server, "localhost", *self._public_names]
         certificate_pem = authority.issue_https(
             authority_keys, certificates.public_pem(key), self.addresses, host_names, wall
         )

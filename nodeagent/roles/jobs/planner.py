@@ -65,11 +65,9 @@ class Planner:
             request = next((request for request in requests if request.id not in self.record.handled), None)
             if request is None:
                 return None
-            trigger, run_id, parameters = (
-                request.trigger,
-                request.id,
-                job_messages.shorten_parameters(request.parameters),
-            )
+            trigger = request.trigger
+            run_id = request.id
+            parameters = job_messages.shorten_parameters(request.parameters)
             handled = (*self.record.handled, run_id)[-job_folder.REQUESTS_REMEMBERED :]
             self.record = _replace(self.record, handled=handled)
         run = job_messages.Run(run_id, trigger, now, parameters=parameters)

@@ -155,10 +155,8 @@ class ModeController:
                 role.Health.PROGRESSING, "waits_for_mic", "waiting for the active instance to be chosen"
             )
             return report if self.current_mode == ACTIVE else waiting
-        has_check, follows = (
-            self._control.now().params.synced is not None,
-            f"follows {self.current_mode.active}",
-        )
+        has_check = self._control.now().params.synced is not None
+        follows = f"follows {self.current_mode.active}"
         unanswered = has_check and self.is_synced and report.code in watching.UNANSWERED
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
@@ -382,10 +380,8 @@ class ModeController:
         """Note when the active program becomes ready. A program that is still not ready after its `start_timeout`
         counts as ready too, because it may accept writes although its probe fails.
         """
-        now_s, timeout_s = (
-            active_state.now_s(),
-            units.parse_duration_s(self._control.now().params.start_timeout),
-        )
+        now_s = active_state.now_s()
+        timeout_s = units.parse_duration_s(self._control.now().params.start_timeout)
         if self._group and not self._ready_s and (self._control.is_ready() or now_s - self._spawned_s > timeout_s):
             self._ready_s = now_s
             self._forget_planned_stop()
@@ -505,10 +501,8 @@ class ModeController:
         if self.current_mode == ACTIVE and self._tracker.in_handover:
             await self._delay_handover()
         params, began_s = self._control.now().params, active_state.now_s()
-        timeout_s, is_handover = (
-            units.parse_duration_s(params.stop.timeout),
-            self.current_mode == ACTIVE and self._tracker.in_handover,
-        )
+        timeout_s = units.parse_duration_s(params.stop.timeout)
+        is_handover = self.current_mode == ACTIVE and self._tracker.in_handover
         self._sample_files()
         await self._control.stop(timeout_s + mode_tracker.HANDOVER_GRACE_S if is_handover else timeout_s)
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
@@ -533,10 +527,8 @@ class ModeController:
     def _enter_mode(self, part: InstanceMode) -> None:
         self._tracker.enter(part)
         self.problem, self._detail, self._failed = "", "", 0
-        self._replication, self._position = (
-            mode_tracker.SyncCheckTracker(active_state.now_s()),
-            mode_tracker.UNKNOWN_POSITION,
-        )
+        self._replication = mode_tracker.SyncCheckTracker(active_state.now_s())
+        self._position = mode_tracker.UNKNOWN_POSITION
         if part != STOPPED:
             self._stop_problem, self._is_interrupted = "", False
         if part.mode is Mode.STANDBY or (part == ACTIVE and math.isinf(self._regression_s)):

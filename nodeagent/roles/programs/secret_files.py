@@ -51,10 +51,8 @@ class SecretFiles(program_files.Files):
         super().swap(self._disk_file_specs(wanted))
 
     def changed_names(self, wanted: program_files.Wanted) -> tuple[str, ...]:
-        in_memory, on_disk = (
-            self._memory.changed_names(_secret_file_specs(wanted)),
-            super().changed_names(self._disk_file_specs(wanted)),
-        )
+        in_memory = self._memory.changed_names(_secret_file_specs(wanted))
+        on_disk = super().changed_names(self._disk_file_specs(wanted))
         return tuple(name for name in wanted if name in on_disk or _memory_name(name) in in_memory)
 
     @contextlib.contextmanager

@@ -237,11 +237,9 @@ def to_item(entry: hash_tree.Entry) -> kv.Item:
     try:
         key, value, encoding = entry.key.decode(), entry.value.decode(), ""
     except UnicodeDecodeError:
-        key, value, encoding = (
-            base64.b64encode(entry.key).decode(),
-            base64.b64encode(entry.value).decode(),
-            "base64",
-        )
+        key = base64.b64encode(entry.key).decode()
+        value = base64.b64encode(entry.value).decode()
+        encoding = "base64"
     return kv.Item(
         key=key,
         value=value,

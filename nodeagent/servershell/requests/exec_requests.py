@@ -88,10 +88,8 @@ class ExecPolicyReader:
             roles: dict[str, str] = {one.name: one.identity for one in placed if one.type not in model.CORE_TYPES}
             entry = expanded.document.servers.get(own.name)
             addresses = () if entry is None else tuple(entry.interfaces.values())
-            self._terms, self._read_for = (
-                ExecPolicy(own.name, site or "", consent, roles, addresses),
-                (digest, own),
-            )
+            self._terms = ExecPolicy(own.name, site or "", consent, roles, addresses)
+            self._read_for = (digest, own)
         return self._terms
 
     def running_role(self, identity: str) -> exec_role.RunningRole | None:

@@ -35,10 +35,8 @@ def site_may_run_other_revision(target: objects.Target, active_body: bytes, own:
         return True
     if (restart_policy := target.restart_policy) is None or not restart_policy.pending:
         return False
-    servers, wanted = (
-        site_reader.server_names(active_body),
-        effective.running_revision(target, own.server_id, own.site),
-    )
+    servers = site_reader.server_names(active_body)
+    wanted = effective.running_revision(target, own.server_id, own.site)
     site = (own.name, *peers(site_reader.read(active_body, own.name, own.site), own))
     owed = (restarts.conditions(restart_policy, servers, name, 0, wanted.revision) for name in site)
     return any(_may_wait(restart_policy, one, own.site) for one in filter(None, owed))

@@ -25,12 +25,10 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
 
     def conditions(self, server: names.ServerName) -> objects.RestartConditions | None:
         """Return the conditions under which a server may make the switch, or None if there are none."""
-        restart_policy, unconfirmed, runs, wanted = (
-            self.target.restart_policy,
-            self.target.unconfirmed,
-            self.runs,
-            self.desired,
-        )
+        restart_policy = self.target.restart_policy
+        unconfirmed = self.target.unconfirmed
+        runs = self.runs
+        wanted = self.desired
         servers = () if restart_policy is None else site_reader.server_names(self.active_body)
         if self.timer.expired and wanted > runs:
             # The unconfirmed revision may have ended the wait of a server that has since returned.

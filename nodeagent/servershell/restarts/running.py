@@ -119,21 +119,17 @@ class RevisionTracker:
     def tracker_for_application(self, application: str) -> "RevisionTracker":
         """Return a tracker for another application, which shares what concerns the whole server."""
         other = RevisionTracker(self._server, self._verifier, self._floor, application, self.documents)
-        other.revert_timer, other.stock, other.data_guard.records = (
-            self.revert_timer,
-            self.stock,
-            self.data_guard.records,
-        )
+        other.revert_timer = self.revert_timer
+        other.stock = self.stock
+        other.data_guard.records = self.data_guard.records
         return other
 
     def inherit(self, former: "RevisionTracker") -> None:
         """Start from the revision of the application that has run this one's roles so far."""
         self.content, self.opened, self.is_guess = former.content, former.opened, former.is_guess
-        self.roles_from, self.is_lost, self.is_cut_off = (
-            former.roles_from,
-            former.is_lost,
-            former.is_cut_off,
-        )
+        self.roles_from = former.roles_from
+        self.is_lost = former.is_lost
+        self.is_cut_off = former.is_cut_off
 
     def view(self, target: objects.Target) -> objects.Target:
         """Return a target as this application sees it."""
@@ -361,10 +357,8 @@ class RevisionTracker:
             return self.roles_from
         if target.restart_policy is None:
             return 0
-        old, new = (
-            self.application_excerpt(self.content.digest, own),
-            self.application_excerpt(wanted.digest, own),
-        )
+        old = self.application_excerpt(self.content.digest, own)
+        new = self.application_excerpt(wanted.digest, own)
         is_same = old is not None and new is not None and not self.affects(old, new, own.name)
         return self.roles_from or runs.revision if is_same else 0
 
@@ -513,14 +507,10 @@ class RevisionTracker:
             target = owed_changes.with_all_changes(target, wanted.target.content)
         if wanted.digest == self.content.digest or (target.restart_policy is None and not self.revert_timer.expired):
             return None
-        move, new_body = (
-            self._switch_to(target, self._newest_content(own)),
-            self._verifier.bodies.get(wanted.digest),
-        )
-        old, new = (
-            self.application_excerpt(self.content.digest, own),
-            self.application_excerpt(wanted.digest, own),
-        )
+        move = self._switch_to(target, self._newest_content(own))
+        new_body = self._verifier.bodies.get(wanted.digest)
+        old = self.application_excerpt(self.content.digest, own)
+        new = self.application_excerpt(wanted.digest, own)
         active = self.documents.site_excerpt(target.active.digest, own)
         if not (old and new and active and move and new_body) or self._awaits_document(own):
             return None

@@ -260,10 +260,8 @@ class Votes:
             self.released, self._roles = (self.released | self._roles) - local, local
             if not await self._store():
                 return
-            workers, known = (
-                self._worker_summaries(),
-                {name: one[0].states(now) for name, one in work.items()},
-            )
+            workers = self._worker_summaries()
+            known = {name: one[0].states(now) for name, one in work.items()}
 
             def write() -> dict[str, tuple[activity.InstanceReport, ...]]:
                 # A holder whose lease has expired has no grant to write, but must not ask for a lease again.
@@ -295,10 +293,8 @@ class Votes:
         me, standby_groups = self.revision.server, self.own_site.contests
         self.join_sets(name for name, one in standby_groups.items() if any(me == each.server for each in one.instances))
         for name, participant in list(self.participants.items()):
-            record, last_report = (
-                participant.record,
-                participant.recent_report(records.COORDINATOR, active_state.now_s()),
-            )
+            record = participant.record
+            last_report = participant.recent_report(records.COORDINATOR, active_state.now_s())
             is_unformed = record.holder is None and record.instances and not record.settings.contacts
             if is_unformed and name not in standby_groups and last_report is None:
                 del self.participants[name]

@@ -33,11 +33,9 @@ class CompatibilityMode:
             self._tell_senders(is_on=content.target.commands_0_6 or self._explicit == compatibility.COMMANDS_0_6)
         if content.target is None or self._published == (content.target.published_mode,):
             return ()
-        published, first, before = (
-            content.target.published_mode,
-            self._published is None,
-            self.enabled,
-        )
+        published = content.target.published_mode
+        first = self._published is None
+        before = self.enabled
         try:
             mode = compatibility.decide_and_record_mode(self._layout, explicit=self._explicit, published=published)
         except OSError as problem:

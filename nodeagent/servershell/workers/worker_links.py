@@ -27,12 +27,10 @@ class WorkerLinks:
         excerpts: worker_excerpts.Excerpts,
         admission: Callable[[], objects.Admission | None],
     ) -> None:
-        self._verifier, self._workers, self._excerpts, self._admission = (
-            accepted,
-            workers,
-            excerpts,
-            admission,
-        )
+        self._verifier = accepted
+        self._workers = workers
+        self._excerpts = excerpts
+        self._admission = admission
         self._nothing = mirror.Content(accepted.content.trust)
         self._published: dict[str, mirror.Content] = {}
         self._owners: Mapping[names.NodeName, str] = {}
@@ -112,10 +110,8 @@ class WorkerLinks:
         if hello.kind is messages.ChildKind.LOCAL:
             return publisher.Admit(publisher.Scope.NOTHING, server)
         if hello.kind is messages.ChildKind.NODE and hello.name in self._workers.nodes:
-            item, digest = (
-                self._workers.nodes[names.NodeName(hello.name)],
-                self.publisher.content_for(hello).digest,
-            )
+            item = self._workers.nodes[names.NodeName(hello.name)]
+            digest = self.publisher.content_for(hello).digest
             item.on_hello(hello.max_protocol, self._excerpts.unknown_keys(digest, hello.max_protocol))
             return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
         return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")

@@ -14,11 +14,9 @@ from tiercast.common import limits
 
 def replaced_canaries(ctx: context.RequestContext) -> dict[names.ServerId, names.ServerId]:
     """Map each revoked server that has run the staged revision to the server that has its name now."""
-    content, record, targets = (
-        ctx.state.content,
-        ctx.state.latest_rollout.in_progress,
-        ctx.convergence.targets,
-    )
+    content = ctx.state.content
+    record = ctx.state.latest_rollout.in_progress
+    targets = ctx.convergence.targets
     if record is None or content.target is None or content.target.content.early is None:
         return {}
     revoked = [

@@ -136,10 +136,8 @@ class Transaction:
         recovered = objects.extend_recovered_serials(self.target.recovered, lost.serial)
         if recovered == self.target.recovered:
             return
-        restart_policy, is_kept = (
-            self.target.restart_policy,
-            self.ctx.master.offers.offer_adopted_by_document(current.content.digest) is not None,
-        )
+        restart_policy = self.target.restart_policy
+        is_kept = self.ctx.master.offers.offer_adopted_by_document(current.content.digest) is not None
         is_idle = current.version == self.ctx.state.version and current.latest_rollout.in_progress is None
         if is_kept and is_idle and restart_policy is not None and recovered_limits.is_halted(lost):
             restart_policy = msgspec.structs.replace(restart_policy, hold=objects.HeldServers(everyone=True))

@@ -181,10 +181,8 @@ def without_windows(changes: Iterable[pending.PendingChange], *, forced: bool) -
 def with_changes(state: mic_state.State, changes: Iterable[pending.PendingChange]) -> objects.RestartPolicy | None:
     """Return the restart policy of `state` with another list of pending changes."""
     assert state.content.target is not None
-    restart_policy, listed = (
-        state.content.target.content.restart_policy,
-        pending.encode_changes(changes, state.document),
-    )
+    restart_policy = state.content.target.content.restart_policy
+    listed = pending.encode_changes(changes, state.document)
     if not listed:
         return None
     restart_policy = msgspec.structs.replace(restart_policy or objects.RestartPolicy(""), pending=listed)
@@ -318,10 +316,8 @@ def _servers_tied_to_moves(
     """
     if not moves:
         return set()
-    moved, sites = (
-        {one.role for one in moves},
-        {location.site for one in moves for location in one.locations},
-    )
+    moved = {one.role for one in moves}
+    sites = {location.site for one in moves for location in one.locations}
     referring = {
         location.server
         for change in difference.roles
@@ -432,10 +428,8 @@ def _build_restart_policy(
     active: model.Document,
 ) -> objects.RestartPolicy | None:
     assert state.content.target is not None
-    before, listed = (
-        state.content.target.content.restart_policy or objects.RestartPolicy(""),
-        pending.encode_changes(changes, active),
-    )
+    before = state.content.target.content.restart_policy or objects.RestartPolicy("")
+    listed = pending.encode_changes(changes, active)
     if not listed and not change.policy.window:
         return None
     is_new = all(owed.change.revision != change.revision for owed in pending.changes_of(ctx, state))

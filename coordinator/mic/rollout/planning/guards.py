@@ -236,10 +236,8 @@ def rollout_conflict_error(
     if ctx is not None and record.state is rollout_record.State.RUNNING and not record.is_system_wide:
         next_command = _describe_wait(ctx, record)
     if record.awaits_confirmation and record.current is None:
-        next_command, detail = (
-            "confirm the change with `tiercast rollout confirm`",
-            detail or " and needs a confirmation",
-        )
+        next_command = "confirm the change with `tiercast rollout confirm`"
+        detail = detail or " and needs a confirmation"
     hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
     if len(record.applications) > 1 and not (record.activated or record.is_system_wide):
         hint += " and the whole document, because it is a joint release"

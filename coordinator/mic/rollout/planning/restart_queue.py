@@ -163,11 +163,9 @@ class _SchedulingPass:
 
     def _is_unblocked(self, server: names.ServerId, wall: float | None = None) -> bool:
         """Return whether no freeze, halted rollout, shared secret or, at the time `wall`, window delays a server."""
-        entry, owed, document = (
-            self._view.targets[server],
-            self._owing[server].conditions,
-            self._removed_sites.get(server, self._state.document),
-        )
+        entry = self._view.targets[server]
+        owed = self._owing[server].conditions
+        document = self._removed_sites.get(server, self._state.document)
         situation = restart_gate.situation(self._restart_policy, owed, server, (entry.site,), document, wall)
         verdict = restart_gate.may_restart(restart_gate.Restart(entry.name, entry.site, owed), situation)
         return isinstance(verdict, restart_gate.RestartAllowed) and self._reasons[server] is not _Reason.SECRET
@@ -270,10 +268,8 @@ class _SchedulingPass:
         }
         instances = self._ctx.component(failover.FailoverState).instances
         active = {server for (server, _), status in instances.items() if status == activity.ACTIVE}
-        waiting, yielded = (
-            set(filter(self._restart_policy.is_queued, self._due)),
-            self._ctx.component(_YieldedTurns),
-        )
+        waiting = set(filter(self._restart_policy.is_queued, self._due))
+        yielded = self._ctx.component(_YieldedTurns)
 
         def position(one: names.ServerId) -> tuple[bool, bool, bool, bool, str]:
             name, is_last = self._view.targets[one].name, yielded.get(one) == self._owing[one].revision

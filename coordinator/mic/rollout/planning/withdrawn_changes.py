@@ -30,10 +30,8 @@ async def undone_conditions(
                 owed.setdefault(server, []).append(entry.change)
     result, documents = {}, dict[int, expansion.Expanded | None]()
     for server, changes in owed.items():
-        conditions, first = (
-            restarts.combine_conditions(one.conditions for one in changes),
-            changes[0].revision,
-        )
+        conditions = restarts.combine_conditions(one.conditions for one in changes)
+        first = changes[0].revision
         if conditions is None or not conditions.period or first not in ctx.state.records:
             continue
         if first not in documents:

@@ -340,10 +340,8 @@ def _activation_target(
     ctx: context.RequestContext, after: mic_state.State, change: conditions.Change
 ) -> projection.TargetInterpreter:
     """Return the target with which the rollout engine will activate a revision."""
-    active, restart_policy = (
-        objects.RevisionPointer(change.revision, names.Digest("")),
-        conditions.restart_policy_for_activation(ctx, after, change),
-    )
+    active = objects.RevisionPointer(change.revision, names.Digest(""))
+    restart_policy = conditions.restart_policy_for_activation(ctx, after, change)
     target = msgspec.structs.replace(
         write_back.target_of(after), active=active, prepared=None, early=None, window=restart_policy
     )
@@ -411,10 +409,8 @@ async def _later_steps(
                 revision, step.document, _without_added_roles(ctx, difference), record.policy, is_step=True
             )
             is_paused = record.state is not State.RUNNING or migration.done < migration.pause_after < number
-            activation, is_ready = (
-                _activation_target(ctx, after, change),
-                all(gate.is_met for gate in step.gates),
-            )
+            activation = _activation_target(ctx, after, change)
+            is_ready = all(gate.is_met for gate in step.gates)
             yield projection.Step(number, step.document, programs, activation, is_own, is_paused, is_ready)
 
 

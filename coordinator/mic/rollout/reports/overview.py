@@ -149,10 +149,8 @@ class _ApplicationObserver:
 
     def sites(self) -> tuple[api.Site, ...]:
         """Describe the sites that have or still run a role of the application, or that one of its releases concerns."""
-        hosts, targets = (
-            _servers(self._ctx.state.document).get(self._name, ()),
-            self._ctx.convergence.targets,
-        )
+        hosts = _servers(self._ctx.state.document).get(self._name, ())
+        targets = self._ctx.convergence.targets
         found: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         others: dict[str, list[names.ServerId]] = collections.defaultdict(list)
         for server, entry in targets.items():

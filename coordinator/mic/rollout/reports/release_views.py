@@ -107,10 +107,8 @@ def _sites(ctx: context.RequestContext, attribution: faults.FailureAttributor) -
 
 async def describe_active_change(ctx: context.RequestContext, entry: records.Rollout) -> stages.Release:
     """Describe the change that the active revision makes, whatever the state of the programs that it leaves alone."""
-    scope, record = (
-        await scopes.of_revision(ctx, entry.version.revision),
-        ctx.state.records[entry.version.revision],
-    )
+    scope = await scopes.of_revision(ctx, entry.version.revision)
+    record = ctx.state.records[entry.version.revision]
     own = next((one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None)
     attribution = faults.FailureAttributor(
         ctx.convergence,

@@ -269,10 +269,8 @@ async def poll_revision(
     is_open = is_active and _may_differ_from_own_change(ctx, response.state)
     if not (is_open or _is_continued(ctx, entry)):
         return response
-    change, releases = (
-        await release_views.describe_active_change(ctx, entry),
-        await release_views.all_unfinished_releases(ctx),
-    )
+    change = await release_views.describe_active_change(ctx, entry)
+    releases = await release_views.all_unfinished_releases(ctx)
     return msgspec.structs.replace(response, change=change, releases=releases)
 
 

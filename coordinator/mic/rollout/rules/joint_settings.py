@@ -91,10 +91,8 @@ def _merge_stages(
     lists = list(dict.fromkeys(map(_stages_of, sections)))
     if len(lists) <= 1:
         return lists[0] if lists else ()
-    named, total = (
-        _named_units(members, by_site=by_site),
-        len({_unit(one, by_site=by_site) for one in members}),
-    )
+    named = _named_units(members, by_site=by_site)
+    total = len({_unit(one, by_site=by_site) for one in members})
     canary = _named_canary(lists, members, by_site=by_site)
     resolved = [list(_resolve((canary, *stages[1:]) if stages[0] == "1" else stages, named, total)) for stages in lists]
     merged = sorted(itertools.chain(*resolved), key=lambda stage: (stage.size, stage.allowed is None))

@@ -173,10 +173,8 @@ def resolve(
     is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
     stages = _resolve_stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
     is_gradual = bool(stages.value or window.value)
-    keep, keep_per = (
-        _resolve_keep(given, is_gradual=is_gradual),
-        _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2),
-    )
+    keep = _resolve_keep(given, is_gradual=is_gradual)
+    keep_per = _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2)
     stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
     return Policy(
         stages=stages.value,
@@ -296,10 +294,8 @@ def _resolve_stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Se
 def _resolve_stage_time(given: _Inputs) -> _Setting[float]:
     if given.options.stage_s is not None:
         return _Setting(given.options.stage_s, PolicyValueSource.OPTION)
-    written, default = (
-        durations.parse_seconds(given.section.stage_time),
-        durations.parse_seconds(_DEFAULTS.stage_time),
-    )
+    written = durations.parse_seconds(given.section.stage_time)
+    default = durations.parse_seconds(_DEFAULTS.stage_time)
     return _from_document(written, default, PolicyValueSource.KIND if given.kind in UNDOS else None)
 
 

@@ -63,10 +63,8 @@ async def with_section_of_team(
     """Do what `with_section` does for a team's token. Raises `NotAllowedError` if the last active source is known to be
     too old for the application, or if its shared values could undo a later change of the platform.
     """
-    active, revision = (
-        await secret_pins.active_document(ctx),
-        await kept_source.last_active_source_revision(ctx),
-    )
+    active = await secret_pins.active_document(ctx)
+    revision = await kept_source.last_active_source_revision(ctx)
     stored, cause = await _compile(ctx, await kept_source.files_of_revision(ctx, revision)), ""
     if stored is None or not _has_same_layout(active, stored):
         cause = "no stored source has its servers and applications"
@@ -161,10 +159,8 @@ async def with_roles_of_revision(ctx: context.RequestContext, application: str, 
     """Return the active document with an application's roles from a revision that has no source files. Raises
     `RefusedError` if that revision has other servers or applications.
     """
-    active, earlier = (
-        await secret_pins.active_document(ctx),
-        await document_source.revalidate_revision(ctx, revision),
-    )
+    active = await secret_pins.active_document(ctx)
+    earlier = await document_source.revalidate_revision(ctx, revision)
     if not _has_same_layout(active, earlier):
         raise errors.RefusedError(
             f"revision {revision} has no source files, and its servers or applications differ from the active ones",

@@ -151,10 +151,8 @@ async def _only_narrows(
     old, new = await _difference(ctx, release.before, release.after), await _difference(ctx, *pinned)
     if not is_flat:
         return new.affected_servers <= old.affected_servers
-    own, unpinned = (
-        await _difference(ctx, release.before, pinned[0]),
-        {one.role: one.placed for one in old.roles},
-    )
+    own = await _difference(ctx, release.before, pinned[0])
+    unpinned = {one.role: one.placed for one in old.roles}
     is_unaltered = all(one.role in unpinned and unpinned[one.role] == one.placed for one in new.roles)
     return is_unaltered and len(new.roles) < len(old.roles) and not (own.roles or own.settings)
 

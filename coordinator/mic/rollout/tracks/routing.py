@@ -365,11 +365,9 @@ async def _without_staged(
     if not (kept_source.is_source(prepared) and composition.all_have_sources(active)):
         return await lost_source.without_staged(ctx, requested, [one for one in staged if one not in kept])
     of_rollouts = await section_history.differing_sections(active.texts, prepared)
-    of_request, texts, repeated = (
-        await section_history.differing_sections(prepared, requested.texts),
-        requested.texts,
-        [],
-    )
+    of_request = await section_history.differing_sections(prepared, requested.texts)
+    texts = requested.texts
+    repeated = []
     for record in staged:
         own = of_rollouts.intersection(composition.release_applications(ctx, record)) - {_SHARED}
         if record in kept or not own.isdisjoint(of_request):

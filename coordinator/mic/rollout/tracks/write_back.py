@@ -174,10 +174,8 @@ def _application_target_parts(ctx: context.RequestContext, after: mic_state.Stat
     if ctx.track != _JOINT:
         restart_policy = own.restart_policy and _replace(own.restart_policy, pending=())
         return parts | {ctx.track: objects.Application(ctx.track, own.early, restart_policy)}
-    earlier, settings = (
-        target_of(ctx.state).restart_policy or objects.RestartPolicy(""),
-        own.restart_policy or objects.RestartPolicy(""),
-    )
+    earlier = target_of(ctx.state).restart_policy or objects.RestartPolicy("")
+    settings = own.restart_policy or objects.RestartPolicy("")
     added = [server for server in settings.exempt if server not in earlier.exempt]
     is_new = changes_active_or_prepared(ctx, after)
     for name in ctx.applications if added or is_new else ():
@@ -288,11 +286,9 @@ async def _assign_changes_to_applications(
     """Give each pending change to the applications that differ between the revisions of its servers and the newest one.
     If that is unknown, the change applies to all applications.
     """
-    view, names, result = (
-        ctx.convergence,
-        applications.of_document(after.document),
-        list[pending.PendingChange](),
-    )
+    view = ctx.convergence
+    names = applications.of_document(after.document)
+    result = list[pending.PendingChange]()
     runs = {entry.name: pending.running_revision(ctx, server) for server, entry in view.targets.items()}
     newest = after.document if after.prepared is None else await ctx.decode_document(after.prepared.body)
     differing: dict[int, Collection[str]] = {}
