@@ -130,8 +130,7 @@ async def download(
 
 async def remove(ctx: context.RequestContext, caller: context.Caller, request: artifacts.Named) -> artifacts.Artifact:
     """Remove an artifact. Raises `NotFoundError` if it does not exist, and `RefusedError` if it is in use."""
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         record = catalogue.from_context(ctx).find(request.name)
         if reason := (await removal.unremovable_artifacts(ctx)).get(Reference(record.name, record.digest)):
             raise errors.RefusedError(

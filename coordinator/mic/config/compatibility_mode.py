@@ -190,8 +190,7 @@ async def switch(
     Raises `RefusedError` if the switch would restart roles during a freeze, or would change the meaning of a
     `tiercast/2` document.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         current = ctx.state
         assert current.content.target is not None
         target = current.content.target.content

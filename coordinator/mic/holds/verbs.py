@@ -48,8 +48,7 @@ async def begin_maintenance(
     """Begin or extend a maintenance period for servers and sites. Raises `UsageError` for an invalid request,
     `NotFoundError` for an unknown name, and `NoSpaceError` if no further period can be stored.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         subjects = _resolve_names(ctx, request.names)
         new = [
@@ -66,8 +65,7 @@ async def end_maintenance(
     """End the maintenance period of servers or sites early. Raises `NotFoundError` if one of them is not in
     maintenance.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         current = {
             (item.server, item.site)
             for item in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
@@ -140,8 +138,7 @@ async def freeze(
     """Freeze sites or the whole system until a given time. Raises `UsageError` for an invalid end time or
     reason, `NotFoundError` for an unknown site, and `NoSpaceError` if no further freeze can be stored.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         if not message:
             raise errors.UsageError(
@@ -173,8 +170,7 @@ async def thaw(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Thaw
 ) -> apitypes_holds.Holds:
     """End a freeze early. Raises `NotFoundError` if the site or the system is not frozen."""
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         current = holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
         wanted = name_lists.split(request.site) or ("",)
         if not_frozen := [site for site in wanted if not any(item.site == site for item in current)]:

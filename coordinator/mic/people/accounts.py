@@ -257,8 +257,7 @@ async def remove(
     the last administrator, and `NotAllowedError` if the caller may not manage it.
     """
     domain = resolve_domain(ctx, caller, request.domain)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         person = await find(ctx, domain, request.name)
         check_token_scopes(caller, person.rank)
         await last_administrator.check_not_last_admin(ctx, person, None)
@@ -276,8 +275,7 @@ async def set_role(
     invalid role or site limit, and otherwise the same errors as `remove`.
     """
     domain, rank = resolve_managed_domain(ctx, caller, request.domain), accounts.rank(request.role)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         person = await find(ctx, domain, request.name)
         check_token_scopes(caller, rank, person.rank)
         sites = person.sites if request.sites is None else site_limits.parse_requested(ctx, request.sites)

@@ -37,8 +37,7 @@ async def export(
     failed commit.
     """
     domain = stored_accounts.resolve_domain(ctx, caller, request.domain)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         domain_accounts = await accounts.list_accounts(ctx.store, domain)
         entities = await accounts.entities(ctx.store, domain)
         stored_accounts.check_token_scopes(
@@ -77,8 +76,7 @@ async def import_domain(
     """
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         import_plan = await _plan_import(ctx, domain, new)
         if import_plan.conflicts and not request.replace and not request.dry_run:
             conflict_list = ", ".join(import_plan.conflicts[:NAMED])

@@ -66,8 +66,7 @@ async def attach_entity(
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     name = stored_accounts.validate_name(request.name, "an entity")
     note = stored_accounts.validate_note(request.note)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         _check_role_runs(ctx, caller, request.role)
         entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         before = entities.get(name)
@@ -111,8 +110,7 @@ async def detach_entity(
     if the caller may not manage the domain.
     """
     domain = stored_accounts.resolve_domain(ctx, caller, request.domain)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         if request.name not in entities:
             raise errors.NotFoundError(

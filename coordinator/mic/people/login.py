@@ -131,8 +131,7 @@ async def logout(
             "logging out would destroy the one-time secret of `server init`",
             hint="run `tiercast login` first to create an account with the secret",
         )
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in account_tokens if token.id == caller.person.token]
         await stored_accounts.commit(ctx, caller, stored_accounts.delete_operations(own), f"{caller.name} logged out")

@@ -44,8 +44,7 @@ async def renew(
             "this certificate does not belong to the token that sent the request",
             hint="create a token that has a certificate with `tiercast admin token create NAME --certificate DIR`",
         )
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         item = await ctx.store.get(accounts.token_key(caller.person.token))
         if item is None:
             raise errors.UnauthenticatedError("this token was revoked while the request was being processed")

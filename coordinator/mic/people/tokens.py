@@ -155,8 +155,7 @@ async def create(
     ttl_s = validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S)
     note = stored_accounts.validate_note(request.note)
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         added = await _missing_team_account(ctx, caller, domain, request)
         person = added or await stored_accounts.find(ctx, domain, request.name or caller.person.name)
         if (domain, person.name) != (caller.person.domain, caller.person.name):
@@ -304,8 +303,7 @@ async def extend(
     """Make an API token valid for its original lifetime again. Raises `NotFoundError` if the token does not exist,
     `NotAllowedError` unless the caller could create such a token, and `RefusedError` if it cannot be renewed this way.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         record, wall = await _find_managed(ctx, caller, request.token), ctx.clock.wall()
         if not scopes.is_subset(record.scopes, caller.person.scopes):
             raise errors.NotAllowedError("a token cannot renew a token with wider scopes than its own")
@@ -332,8 +330,7 @@ async def revoke(
     """Revoke a token with immediate effect. Raises `NotFoundError` if the token does not exist. Raises
     `RefusedError` if the token is the one-time secret of `server init` and no administrator has a password yet.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         record = await _find_managed(ctx, caller, request.token)
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.check_login_possible(ctx)

@@ -32,8 +32,7 @@ async def restart(ctx: context.RequestContext, caller: context.Caller, request: 
             f"{place.server} has not reported its state yet",
             hint=f"run `tiercast describe {place.server}` to see the server's state",
         )
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         detail = f"restart of {place.role} on {place.server}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     order = functools.partial(orders.Order, role=place.role)

@@ -48,8 +48,7 @@ async def switch(ctx: context.RequestContext, caller: context.Caller, asked: pro
     )  # fmt: skip
     if asked.rehearse:
         return result
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         detail = f"{'forced ' if asked.force else ''}switchover of {asked.group} from {old or 'no instance'} to {to}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     request = succession.Request(to, record.fence, asked.force)

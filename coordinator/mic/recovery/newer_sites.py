@@ -129,8 +129,7 @@ async def overwrite(
     """Send the active revision to the sites that have a newer one. Raises `NotFoundError` if there is no such
     site.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
         if not arguments.dry_run:
             txn = transaction.Transaction(ctx, caller)

@@ -9,7 +9,7 @@ state in memory and the connections to the servers, and commits changes.
 
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 import anyio
@@ -347,6 +347,13 @@ class RequestContext:
         target = self.state.content.target
         published = target and target.published_mode
         return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
+
+    @contextlib.asynccontextmanager
+    async def lock_for_change(self) -> AsyncIterator[None]:
+        """Hold `write_lock` for a change. Raises the errors of `require_writable` once the lock is held."""
+        async with self.write_lock:
+            self.require_writable()
+            yield
 
     def require_writable(self) -> leadership.Leadership:
         """Check that this coordinator may commit a change, and return its leadership term. Raises

@@ -265,8 +265,7 @@ def has_conditions(
     """Return whether a server owes a restart with conditions under `state`, for one `application` or for any."""
     if not application:
         return restart_of(ctx, server, state) is not None
-    assert state.content.target is not None
-    entry, target = ctx.convergence.targets[server], state.content.target.content
+    entry, target = ctx.convergence.targets[server], state.target
     own = by_application.target_for_application(target, application)
     wanted = effective.running_revision(own, server, entry.site).revision
     running = running_revision(ctx, server, application)

@@ -25,8 +25,7 @@ PROBLEM = problems.URGENT_FIX
 
 def postponed_servers(ctx: context.RequestContext, state: mic_state.State) -> dict[names.ServerId, int]:
     """Return the servers whose urgent fix would wait for a later change, each with the revision of the fix."""
-    assert state.content.target is not None
-    view, target, changes = ctx.convergence, state.content.target.content, pending.changes_of(ctx, state)
+    view, target, changes = ctx.convergence, state.target, pending.changes_of(ctx, state)
     fixing = set[str]().union(*(owed.servers for owed in changes if restarts.overrides_halt(owed.change.conditions)))
     result = {}
     for server, entry in view.targets.items() if fixing else ():
@@ -72,8 +71,7 @@ def _is_undone(state: mic_state.State, entry: state_records.Rollout) -> bool:
     outcomes = {entry.state, rollout_history.recorded_outcome(entry)}
     if convergence.RolloutState.FAILED not in outcomes:
         return not outcomes.isdisjoint((rollout_history.REVERTED, convergence.RolloutState.ABORTED))
-    assert state.content.target is not None
-    return restarts.has_undo(state.content.target.content, entry.version.revision)
+    return restarts.has_undo(state.target, entry.version.revision)
 
 
 def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
@@ -94,8 +92,7 @@ def outdated_sites(ctx: context.RequestContext) -> frozenset[names.SiteName]:
 
 def is_fix_slot_taken(state: mic_state.State) -> bool:
     """Return whether the target has no room for a fix."""
-    assert state.content.target is not None
-    target = state.content.target.content
+    target = state.target
     return target.unconfirmed is not None or (target.prepared is not None and not offered_fix(target)[0])
 
 
@@ -111,7 +108,6 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
     before the next fix.
     """
     state, view = ctx.state, ctx.convergence
-    assert state.content.target is not None
     if is_fix_slot_taken(state):
         return 0, frozenset()
     postponed = postponed_servers(ctx, state)
@@ -125,7 +121,7 @@ def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.Server
         and not view.keeps_newer_revision(server)
         and not restart_status.frozen_until(ctx, objects.RestartConditions(), view.targets[server].site)
     }
-    current, offered = offered_fix(state.content.target.content)
+    current, offered = offered_fix(state.target)
     revision = current if current in due.values() else max(due.values(), default=0)
     # The rest follow when these have started. The servers of a site may wait for each other, so they go together.
     begun = {view.targets[server].site for server in offered & due.keys()}

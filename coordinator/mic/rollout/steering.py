@@ -46,8 +46,7 @@ async def steer(ctx: context.RequestContext, caller: context.Caller, request: st
     """
     if request.dry_run and (request.action != "abort" or request.now):
         raise errors.UsageError("only the action abort has a dry run")
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         await team_limits.check_steering(ctx, caller, request)
         chosen = await _tracks_to_steer(ctx, request)
         if request.now:
@@ -316,8 +315,7 @@ async def steer_migration(
     ctx: context.RequestContext, caller: context.Caller, request: migration.Act
 ) -> migration.MigrationView:
     """Apply an action to the migration in progress. Raises the same errors as `steer`."""
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         record = ctx.state.latest_rollout.in_progress
         if record is None or record.migration is None:
             raise errors.NotFoundError("no migration is in progress", hint=views.SHOW_HISTORY)
@@ -440,8 +438,7 @@ async def confirm(ctx: context.RequestContext, caller: context.Caller, request: 
     """Confirm a change that was applied with `--confirm`, so that it is not reverted. Raises `NotFoundError` if no
     revision needs a confirmation, and `ConflictError` if the deadline has passed.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         record = ctx.state.latest_rollout.record
         if record is None or record.confirmation is None:
             record = rollout_summaries.from_unconfirmed(ctx.state.latest_rollout.summaries, names.Digest(""))
@@ -483,8 +480,7 @@ async def withdraw(ctx: context.RequestContext, caller: context.Caller, request:
     prepared, and `ConflictError` if another revision is prepared or its rollout is in progress.
     """
     digest = idempotency.digest(caller, request)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         idempotency.earlier_activation(ctx, caller, digest)  # raises if an apply has used the same key
         if earlier := idempotency.earlier_preparation(ctx, caller, digest):
             return prepare.Withdrawn(earlier.version.revision)

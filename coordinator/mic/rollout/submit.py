@@ -119,8 +119,7 @@ async def _submit(ctx: context.RequestContext, caller: context.Caller, change: r
     document = change.adopted
     if not (document or change.is_rollback or change.rotations or change.application):
         document = await _load_pinned_document(ctx, change.source)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         if earlier := earlier_response(ctx, caller, change):  # the first attempt may have finished in the meantime
             return idempotency.cached_response(ctx, caller) or earlier
         record = ctx.state.latest_rollout.in_progress

@@ -35,8 +35,7 @@ async def rotate(ctx: context.RequestContext, caller: context.Caller, arguments:
     access.check_may_override_rollout(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
-        async with ctx.write_lock:
-            ctx.require_writable()
+        async with ctx.lock_for_change():
             active = revisions.active_pins(ctx)
             rotations = await _new_versions(ctx, caller, arguments, active)
             rows = tuple(

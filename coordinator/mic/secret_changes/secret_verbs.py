@@ -32,8 +32,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     access.check_may_override_rollout(caller, options)
     policy.check_options(policy.Kind.ROTATION, options)
     async with ctx.component(records.Lock).writing:
-        async with ctx.write_lock:
-            ctx.require_writable()
+        async with ctx.lock_for_change():
             if caller.person.rank < accounts.Rank.ADMINISTRATOR and name in await revisions.receivers_by_secret(ctx):
                 raise errors.NotAllowedError(
                     f"only an administrator can set the secret {name}, because it is the URL of a "
@@ -192,8 +191,7 @@ async def reveal(ctx: context.RequestContext, caller: context.Caller, arguments:
     """
     name = arguments.name
     access.check_may_change_secret(caller, name)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         secret, active = await _require_secret(ctx, name), revisions.active_pins(ctx).get(name)
         number = arguments.version or (secret.current if active is None else active.version)
         version = secret.version(number) if arguments.version or active is None else secret.version_by_pin(active.pin)

@@ -34,8 +34,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
     name = names.ServerName(request.name)
     check_name(name)
     public, key_digest = parse_csr(request.request_pem)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         member = membership.by_name(ctx.state.content).get(name)
         if member is not None and member.key_digest != key_digest:
             raise admissions.name_taken_error(name, ctx)

@@ -29,8 +29,7 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
     """Revoke a server, given by name or id. Revoking it again has no effect. Raises `NotFoundError` if the server
     does not exist, and `RefusedError` if a coordinator runs on it.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         admission = _find_admission(ctx, request.server)
         undelivered = backlogs.warning(ctx, admission.server_id, admission.name)
         warning = "; ".join(filter(None, (_still_running_warning(ctx, admission), undelivered)))

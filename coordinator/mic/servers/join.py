@@ -52,8 +52,7 @@ async def create(
             hint="for example, use --ttl 1h",
         )
     name, wall = names.ServerName(request.server), ctx.clock.wall()
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         replaces = (await replacement.check(ctx, name, caller.name)).key_digest if request.replace else ""
         if not (converts or replaces):
             _check_name_is_free(ctx, name)
@@ -119,8 +118,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: s
     """Revoke a join token. Revoking it again has no effect. Raises `NotFoundError` if the token does not exist, and
     `ConflictError` if it was already used.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         token = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
         if token is None or token.id != request.id:
             raise errors.NotFoundError(
@@ -162,8 +160,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
             ),
         )
     _check_clock(request.wall, ctx.clock.wall())
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
         server_id = token.server_id or await _commit_first_token_use(ctx, caller, token, key_digest, public)
         grant = _build_join_grant(ctx, server_id, public)
@@ -290,8 +287,7 @@ async def name_unnamed_server(
     """
     enroll.check_name(request.name)
     name = names.ServerName(request.name)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         admission = _find_server_by_id_prefix(ctx, request.server)
         if admission.name == name:
             return _membership_view(admission)

@@ -25,8 +25,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, server: na
     """Revoke a server's identity, and publish the revocation to all servers. Revoking a server again has no effect.
     Raises the error of the store if the commit fails.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         if server not in ctx.state.content.trust.content.revoked:
             await ctx.commit(change(ctx, server, caller, detail or f"server {server} revoked"))
 

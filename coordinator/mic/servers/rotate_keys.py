@@ -105,8 +105,7 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
     """Create a new CA and announce it to all servers. Raises `RefusedError` if too many rotations are unfinished,
     or the error of a failed commit.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         body = ctx.state.content.trust.content
         if len(body.roots) >= AT_A_TIME:
             raise errors.RefusedError(_too_many_keys_message("CAs", len(body.roots)), hint=_EXPEL)
@@ -119,8 +118,7 @@ async def rotate_signing_key(ctx: context.RequestContext, publics: Publics, call
     """Create a new signing key, announce it to all servers, and use it to re-sign everything that the old key
     signed. Raises the same errors as `rotate_ca`.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         body = ctx.state.content.trust.content
         active = len(body.keys) - len(body.retired)
         if active >= AT_A_TIME or len(body.keys) >= signing.KEYS:
@@ -173,8 +171,7 @@ async def sign_with_current_key(ctx: context.RequestContext) -> None:
     """
     await _sign_records_again(ctx)
     while True:
-        async with ctx.write_lock:
-            ctx.require_writable()
+        async with ctx.lock_for_change():
             content = ctx.state.content
             stale = [a.content for a in content.admissions.values() if _has_old_signature(ctx, a.raw)][:AT_ONCE]
             signed: list[mirror.AnySigned] = [
@@ -204,8 +201,7 @@ async def _sign_records_again(ctx: context.RequestContext) -> None:
     """Sign the records of earlier revisions again, because the next leader could not verify their old signatures
     after the old key is retired.
     """
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
         stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _has_old_signature(ctx, raw)]
         puts = tuple(

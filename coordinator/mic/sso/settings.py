@@ -122,8 +122,7 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
     unless the caller's token may manage administrators.
     """
     stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         if await sso.load(ctx.store) is None:
             return people.Done("single sign-on is already off", unchanged=True)
         ended = await accounts.sso_sessions(ctx.store)
@@ -154,8 +153,7 @@ async def map_group(ctx: context.RequestContext, caller: context.Caller, request
     detail = f"members of {request.group} have the role {grant.rank.label}{site_limits.format_suffix(grant.sites)}"
     if grant.scopes:
         detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         current = await require_settings(ctx)
         if current.groups.get(request.group) == grant:
             return people.Done(detail, unchanged=True)
@@ -173,8 +171,7 @@ async def unmap_group(ctx: context.RequestContext, caller: context.Caller, reque
     token may manage administrators, and `NotFoundError` if the group is not mapped.
     """
     stored_accounts.check_token_scopes(caller, accounts.Rank.ADMINISTRATOR)
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         current, unknown = await require_settings(ctx), request.group[:80]
         if request.group not in current.groups:
             hint = findings.suggest(unknown, current.groups, "run `tiercast sso show` to see the mapped groups")
@@ -212,8 +209,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
     if bool(request.name) == request.everyone:
         raise errors.UsageError("specify either a user's name or --all")
     names = {request.name, sso.NAME_PREFIX + request.name}
-    async with ctx.write_lock:
-        ctx.require_writable()
+    async with ctx.lock_for_change():
         sessions = await accounts.sso_sessions(ctx.store)
         ended = tuple(session for session in sessions if request.everyone or session.name in names)
         if not ended and request.everyone:

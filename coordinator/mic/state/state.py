@@ -92,6 +92,12 @@ class State(msgspec.Struct, frozen=True):
         return self.content.version
 
     @property
+    def target(self) -> objects.Target:
+        """The content of the signed target, which names the active revision."""
+        assert self.content.target is not None
+        return self.content.target.content
+
+    @property
     def rollout(self) -> names.RolloutId:
         """The rollout of the active revision."""
         target = self.content.target

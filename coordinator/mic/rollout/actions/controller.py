@@ -94,13 +94,13 @@ async def end_release_undone_by_migration(ctx: context.RequestContext, caller: c
 
 async def _end_shared_holds(ctx: context.RequestContext) -> None:
     """Stop holding the other side of a call once a server has reported that it no longer needs that."""
-    if ctx.state.content.target is None or not shared_holds.derived_holds(write_back.target_of(ctx.state)):
+    if ctx.state.content.target is None or not shared_holds.derived_holds(ctx.state.target):
         return
     inputs = ctx.component(shared_holds.Inputs)
     if not ctx.settled or (snapshot := inputs.snapshot(ctx)) == inputs.checked:
         return
     async with ctx.write_lock:
-        txn, current = transaction.Transaction(ctx, None), write_back.target_of(ctx.state)
+        txn, current = transaction.Transaction(ctx, None), ctx.state.target
         txn.sign_new_target()  # the commit derives the holds again
         needed = (await txn.for_whole_system()).target
         if shared_holds.derived_holds(needed) != shared_holds.derived_holds(current):

@@ -11,7 +11,6 @@ from coordinator import names
 from coordinator.config.changes import diff
 from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.rollout.planning import owed_releases, windows
-from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import records, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation.protocol import effective
@@ -33,10 +32,10 @@ def needed_revisions(ctx: context.RequestContext, state: mic_state.State) -> set
         for entries in (changes, [one for one in changes if not one.keeps_versions]):
             needed.update(entry.version.revision for entry in entries[:APPLICATION_REVISIONS])
     policies = (
-        write_back.target_of(state).restart_policy,
-        write_back.target_of(whole).restart_policy if ctx.applications else None,
+        state.target.restart_policy,
+        whole.target.restart_policy if ctx.applications else None,
     )
-    needed.update(one.revision for one in effective.earlier_revisions(write_back.target_of(whole)))
+    needed.update(one.revision for one in effective.earlier_revisions(whole.target))
     return needed.union(change.revision for one in policies for change in (one and one.pending) or ())
 
 

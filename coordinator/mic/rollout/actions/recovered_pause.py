@@ -14,7 +14,6 @@ from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import owed_releases, strategy
 from coordinator.mic.rollout.rules import cohorts, recovered_limits
-from coordinator.mic.rollout.tracks import write_back
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import restarts
 from tiercast.common import units
@@ -107,7 +106,7 @@ async def _restore_joint_track(ctx: context.RequestContext) -> None:
     paused = None
     if _is_held_without_rollout(ctx):
         revision, own = releases.pop() if releases else (0, ())
-        parts = write_back.target_of(ctx.root.state).applications
+        parts = ctx.root.state.target.applications
         held = {one.name for one in parts if one.joint_hold.is_held_by_halted_rollout}.union(own)
         applications = tuple(sorted(held)) if len(held) < len(parts) else ()
         ctx = tracks.context_for_track(ctx, tracks.JOINT, applications)

@@ -96,8 +96,7 @@ class Transaction:
 
     @property
     def target(self) -> objects.Target:
-        assert self.state.content.target is not None
-        return self.state.content.target.content
+        return self.state.target
 
     def _update(self, **changes: object) -> None:
         self.state = msgspec.structs.replace(self.state, **changes)
@@ -560,7 +559,7 @@ class Transaction:
         """Do what `update_restart_delays` does for each application of a joint change."""
         for name in applications:
             own = tracks.project_state(self.state, name, frozenset((name,)))
-            restart_policy = write_back.target_of(own).restart_policy
+            restart_policy = own.target.restart_policy
             if restart_policy is not None and restart_policy.pending:
                 restart_policy = await restart_queue.update_restart_policy(
                     tracks.context_for_track(self.ctx, name), own, restart_policy

@@ -149,8 +149,7 @@ def _with_fix_before_stage(
     waiting = urgent.intersection(one for owed in of_stage for one in owed.servers)
     if not waiting:
         return changes
-    assert ctx.root.state.content.target is not None
-    target = by_application.target_for_application(ctx.root.state.content.target.content, "".join(ctx.applications))
+    target = by_application.target_for_application(ctx.root.state.target, "".join(ctx.applications))
     unreached = {
         entry.name
         for server, entry in ctx.convergence.targets.items()
@@ -180,8 +179,7 @@ def without_windows(changes: Iterable[pending.PendingChange], *, forced: bool) -
 
 def with_changes(state: mic_state.State, changes: Iterable[pending.PendingChange]) -> objects.RestartPolicy | None:
     """Return the restart policy of `state` with another list of pending changes."""
-    assert state.content.target is not None
-    restart_policy = state.content.target.content.restart_policy
+    restart_policy = state.target.restart_policy
     listed = pending.encode_changes(changes, state.document)
     if not listed:
         return None
@@ -427,8 +425,7 @@ def _build_restart_policy(
     changes: Sequence[pending.PendingChange],
     active: model.Document,
 ) -> objects.RestartPolicy | None:
-    assert state.content.target is not None
-    before = state.content.target.content.restart_policy or objects.RestartPolicy("")
+    before = state.target.restart_policy or objects.RestartPolicy("")
     listed = pending.encode_changes(changes, active)
     if not listed and not change.policy.window:
         return None

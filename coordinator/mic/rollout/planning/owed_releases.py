@@ -175,7 +175,6 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
     """Return the restart policy of `state` with a pending change for each held server that has none. A server obeys
     a hold only if its restart has conditions, and it checks each application separately.
     """
-    assert state.content.target is not None
     changes, added = pending.changes_of(ctx, state), []
     is_joint = len(ctx.applications) > 1
     for own in tracks.each_application(ctx) if is_joint else (ctx,):
@@ -189,7 +188,7 @@ def with_pending_changes(ctx: context.RequestContext, state: mic_state.State) ->
         change = objects.PendingChange(state.version.revision, objects.RestartConditions(), application=name)
         added += [pending.PendingChange(change, servers)] if servers else []
     if not added:
-        return state.content.target.content.restart_policy
+        return state.target.restart_policy
     return conditions.with_changes(state, (*changes, *added))
 
 

@@ -118,8 +118,7 @@ def _waiting_for_windows(
 ) -> dict[int, dict[names.ServerName, objects.RestartConditions]]:
     """Return the conditions of the servers that wait to start the active revision, by the revision that they run."""
     state, outdated = ctx.state, urgent_fixes.outdated_sites(ctx)
-    assert state.content.target is not None
-    listed = pending.by_server(state.content.target.content, state.document)
+    listed = pending.by_server(state.target, state.document)
     result: dict[int, dict[names.ServerName, objects.RestartConditions]] = {}
     for server, entry in ctx.convergence.targets.items():
         runs = pending.running_revision(ctx, server)

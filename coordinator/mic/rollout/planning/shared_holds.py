@@ -50,7 +50,7 @@ def _own_hold(part: objects.Application) -> objects.HeldServers:
 
 
 def _desired_revision(state: mic_state.State, side: _Side) -> int:
-    target = by_application.target_for_application(write_back.target_of(state), side.application)
+    target = by_application.target_for_application(state.target, side.application)
     site = side.ctx.convergence.targets[side.server].site
     return effective.running_revision(target, side.server, site).revision
 
@@ -61,7 +61,7 @@ async def _position(
     side: _Side,
     listed: Sequence[pending.PendingChange],
 ) -> _Position:
-    target, running, desired = write_back.target_of(state), side.running, _desired_revision(state, side)
+    target, running, desired = state.target, side.running, _desired_revision(state, side)
     part = next(one for one in target.applications if one.name == side.application)
     changes = [
         one.change
@@ -103,7 +103,7 @@ def _must_hold(first: _Position, second: _Position, halted: Collection[int]) -> 
 
 def _calls_with_hold(ctx: context.RequestContext, state: mic_state.State) -> list[application_calls.Call]:
     """Return the calls of which a hold covers at least one side."""
-    holds = {one.name: (_own_hold(one), one.joint_hold) for one in write_back.target_of(state).applications}
+    holds = {one.name: (_own_hold(one), one.joint_hold) for one in state.target.applications}
     if not any(hold.is_held_by_halted_rollout for own in holds.values() for hold in own):
         return []
     return [
@@ -150,7 +150,7 @@ async def held_calls(ctx: context.RequestContext) -> list[HeldCall]:
 
 async def hold_both_sides(ctx: context.RequestContext, state: mic_state.State) -> mic_state.State:
     """Return the state of the whole system with the holds that its calls need. The target is not signed."""
-    target, before = write_back.target_of(state), pending.changes_of(ctx, state)
+    target, before = state.target, pending.changes_of(ctx, state)
     listed = pending.with_restored_urgency(before)
     found = await _find_held(ctx, state, listed)
     if not found and listed == before:

@@ -18,7 +18,7 @@ from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, conditions, shared_holds, windows
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import request, write_back
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import Policy, Record
 from coordinator.propagation.protocol import objects, restarts
@@ -72,7 +72,7 @@ def _needs_protection(side: _Side) -> bool:
 
 def _is_halted(side: _Side) -> bool:
     """Return whether a paused or stopped release of only its own application holds a side."""
-    settings = write_back.target_of(side.ctx.state).restart_policy or objects.RestartPolicy("")
+    settings = side.ctx.state.target.restart_policy or objects.RestartPolicy("")
     return settings.hold.halts(side.server) and pending.restart_of(side.ctx, side.server) is not None
 
 
@@ -409,7 +409,7 @@ async def check_undo(ctx: context.RequestContext, after: mic_state.State) -> Non
     """Reject an abort or a revert that leads to the state `after`, if it starts only one side of a waiting call. An
     undo has no window and keeps the later changes, so its restarts take the new address or port along.
     """
-    if after.version == ctx.state.version or write_back.target_of(ctx.state).unconfirmed is not None:
+    if after.version == ctx.state.version or ctx.state.target.unconfirmed is not None:
         return  # nothing can prevent the withdrawal of a staged or an unconfirmed revision
 
     def switches(side: _Side) -> bool:
@@ -450,8 +450,7 @@ def _separation_error(call: Call, hint: str, window: str = "") -> windows.Cannot
 
 def _changes_by_server(ctx: context.RequestContext, proposal: request.Proposal | None, revision: int) -> _Changes:
     """Return the pending changes of a track, once the proposal has become active as `revision`."""
-    assert ctx.state.content.target is not None
-    target, document = ctx.state.content.target.content, ctx.state.document
+    target, document = ctx.state.target, ctx.state.document
     if proposal is not None and not proposal.is_unchanged:
         document = proposal.document.document
         change = conditions.Change(revision, document, proposal.plan.difference, proposal.policy)

@@ -20,7 +20,7 @@ from coordinator.mic.rollout.actions import engine, transaction
 from coordinator.mic.rollout.planning import conditions, withdrawn_changes
 from coordinator.mic.rollout.reports import forecast_notes
 from coordinator.mic.rollout.rules import policy
-from coordinator.mic.rollout.tracks import request, write_back
+from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import failover, holds, membership, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import State
@@ -102,7 +102,7 @@ async def _forecast(
         restarts = _without_overridden_release(await _restarts(own, state, proposal, revisions), proposal)
         if ctx.applications.isdisjoint(own.applications) and own.applications:
             if record is not None and proposal is not None and state.latest_rollout.staged is None:
-                document, target = proposal.document.document, write_back.target_of(state)
+                document, target = proposal.document.document, state.target
                 activation = _target_with_freezes(own, target, state.document)
                 restarts = list(projection.reschedule(restarts, activation, document, is_prompt=len(record.steps) == 1))
             if all(one.cause != forecast.RESCHEDULED for one in restarts):
@@ -152,7 +152,7 @@ async def _restarts(
     await _load(ctx, after, servers, proposal, revisions)
     servers = [msgspec.structs.replace(one, running_document=revisions.document(one.runs)) for one in servers]
     revisions = revisions.of_application("".join(ctx.applications), after.document)
-    old, new = (_target_with_freezes(ctx, write_back.target_of(state), state.document) for state in (before, after))
+    old, new = (_target_with_freezes(ctx, state.target, state.document) for state in (before, after))
     staged = await _staged(ctx, after, revisions)
     joining = [] if staged is None else list(_late_enrolling_servers(ctx, after, staged.record, revisions))
     steps = [step async for step in _later_steps(ctx, after, proposal, is_staged=staged is not None)]
@@ -287,7 +287,7 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
     return (
         before
         if before in records
-        else effective.running_revision(write_back.target_of(ctx.state), server, view.targets[server].site).revision
+        else effective.running_revision(ctx.state.target, server, view.targets[server].site).revision
     )
 
 
@@ -304,7 +304,7 @@ async def _load(
     if proposal is not None:
         revisions.differences[before.content.digest, proposal.document.digest] = proposal.plan.difference
         revisions.documents |= {one.digest: one.document for one in (proposal.document, proposal.staged) if one}
-    targets = (write_back.target_of(before), write_back.target_of(after))
+    targets = (before.target, after.target)
     pointers = (pointer for target in targets for pointer in (target.active, target.prepared) if pointer)
     revisions.digests |= {number: before.records[number].digest for number in {one.runs for one in servers}}
     revisions.digests |= {
@@ -342,9 +342,7 @@ def _activation_target(
     """Return the target with which the rollout engine will activate a revision."""
     active = objects.RevisionPointer(change.revision, names.Digest(""))
     restart_policy = conditions.restart_policy_for_activation(ctx, after, change)
-    target = msgspec.structs.replace(
-        write_back.target_of(after), active=active, prepared=None, early=None, window=restart_policy
-    )
+    target = msgspec.structs.replace(after.target, active=active, prepared=None, early=None, window=restart_policy)
     return _target_with_freezes(ctx, target, change.document)
 
 

@@ -29,11 +29,6 @@ _JOINT = tracks.JOINT
 _replace = msgspec.structs.replace
 
 
-def target_of(state: mic_state.State) -> objects.Target:
-    assert state.content.target is not None
-    return state.content.target.content
-
-
 def with_target(state: mic_state.State, target: objects.Target) -> mic_state.State:
     """Return a state with a target that has yet to be signed."""
     return _replace(state, content=state.content.with_object(mirror.SignedTarget(b"", target)))
@@ -83,7 +78,7 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
         raise errors.RefusedError(
             "a migration or an unconfirmed change is in progress", hint="try again when it has ended"
         )
-    before, own = ctx.root.state, target_of(after)
+    before, own = ctx.root.state, after.target
     found: Mapping[str, _Latest] = {**before.tracks, ctx.track: after.latest_rollout}
     if after.version != before.version:
         found = {
@@ -91,13 +86,13 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
             for name, latest in found.items()
         }
     changes, parts = _all_pending_changes(ctx, after), _application_target_parts(ctx, after)
-    joint = own.restart_policy if ctx.track == _JOINT else target_of(before).restart_policy
-    early = own.early if ctx.track == _JOINT else target_of(before).early
+    joint = own.restart_policy if ctx.track == _JOINT else before.target.restart_policy
+    early = own.early if ctx.track == _JOINT else before.target.early
     if not ctx.applications:
         changes = await _assign_changes_to_applications(ctx, after, changes)
         found, parts, joint = await _divide_into_tracks(ctx, after, found, joint or objects.RestartPolicy(""))
     is_kept = not changes_active_or_prepared(ctx, after) and (
-        own.prepared == target_of(before).prepared or bool(other_tracks_staged_rollouts(ctx))
+        own.prepared == before.target.prepared or bool(other_tracks_staged_rollouts(ctx))
     )
     if not is_kept:  # the offer of an urgent fix has ended
         parts = {
@@ -112,11 +107,11 @@ async def merge_back_track(ctx: context.RequestContext, after: mic_state.State) 
     restart_policy = _replace(settings, pending=pending.encode_changes(changes, after.document))
     target = _replace(
         own,
-        rollout=own.rollout if after.version != before.version else target_of(before).rollout,
-        prepared=target_of(before).prepared if is_kept else own.prepared,
+        rollout=own.rollout if after.version != before.version else before.target.rollout,
+        prepared=before.target.prepared if is_kept else own.prepared,
         early=early,
         window=restart_policy if needed or restart_policy.pending else None,
-        second_schema=tuple(sorted({*own.second_schema, *target_of(before).second_schema})),
+        second_schema=tuple(sorted({*own.second_schema, *before.target.second_schema})),
         applications=tuple(
             _inherit_joint_settings(ctx, parts.get(name, objects.Application(name)), found, early, settings)
             for name in needed
@@ -170,11 +165,11 @@ def _changes_per_application(
 
 def _application_target_parts(ctx: context.RequestContext, after: mic_state.State) -> dict[str, objects.Application]:
     """Return each application's part of the target, with the settings that the transaction has chosen."""
-    own, parts = target_of(after), {one.name: one for one in target_of(ctx.root.state).applications}
+    own, parts = after.target, {one.name: one for one in ctx.root.state.target.applications}
     if ctx.track != _JOINT:
         restart_policy = own.restart_policy and _replace(own.restart_policy, pending=())
         return parts | {ctx.track: objects.Application(ctx.track, own.early, restart_policy)}
-    earlier = target_of(ctx.state).restart_policy or objects.RestartPolicy("")
+    earlier = ctx.state.target.restart_policy or objects.RestartPolicy("")
     settings = own.restart_policy or objects.RestartPolicy("")
     added = [server for server in settings.exempt if server not in earlier.exempt]
     is_new = changes_active_or_prepared(ctx, after)
@@ -227,7 +222,7 @@ def with_restart_policy(
     state: mic_state.State, application: str, restart_policy: objects.RestartPolicy
 ) -> mic_state.State:
     """Return the state of the whole system with other settings for one application."""
-    target, restart_policy = target_of(state), _replace(restart_policy, pending=())
+    target, restart_policy = state.target, _replace(restart_policy, pending=())
     parts = tuple(
         _replace(one, restart_policy=restart_policy) if one.name == application else one for one in target.applications
     )
@@ -248,7 +243,7 @@ def with_prepared(
     staged: Mapping[str, Record],
 ) -> mic_state.State:
     """Return the state of the whole system with a new prepared revision, and with the records that continue with it."""
-    target, changes, record = target_of(state), pending.changes_of(ctx, state), prepared.record
+    target, changes, record = state.target, pending.changes_of(ctx, state), prepared.record
     for one in staged.values():
         changes = tuple(renumbering.renumber_pending_changes(changes, one.earlier_revisions[-1], record.revision))
 
