@@ -13,11 +13,11 @@ The limits are token buckets, and the module does no I/O.
 """
 
 import collections
-import ipaddress
 
 import msgspec
 
 from coordinator.support import rate_limit
+from coordinator.trust import connection_limit
 from tiercast.common import limits
 
 OF_SOURCE = rate_limit.RateLimit(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
@@ -115,12 +115,4 @@ def source_key_of(source: str) -> str:
     """Return the key under which login attempts from an address are rate-limited. All IPv6 addresses of a /64
     network share one key, because one user may control them all.
     """
-    try:
-        address = ipaddress.ip_address(source.partition("%")[0])
-    except ValueError:
-        return source[: limits.SOURCE_CHARACTERS]
-    if isinstance(address, ipaddress.IPv4Address):
-        return str(address)
-    if address.ipv4_mapped is not None:
-        return str(address.ipv4_mapped)
-    return str(ipaddress.IPv6Network((address, 64), strict=False))
+    return connection_limit.client_key(source)[: limits.SOURCE_CHARACTERS]

@@ -31,7 +31,6 @@ MODE_0_6: Final = "0.6"
 COMMANDS_0_6: Final = "0.6-commands"
 """Keeps the results of `rollout abort --app` and of a `send` with an ID. It is independent of all other modes."""
 OFF: Final = compatibility_modes.OFF
-MODES: Final = compatibility_modes.MODES
 RECENT_MODES: Final = (MODE_0_5, MODE_0_6)
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = compatibility_modes.HEADER

@@ -39,6 +39,7 @@ _ID = re.compile(r"[A-Za-z0-9._-]{1,64}")  # no space: the peer of a Unix socket
 _TOKEN = "/token/"  # noqa: S105 no id holds a slash, so that no server is called like a token
 UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm)
 """The exceptions that the `cryptography` library raises for invalid keys and certificates."""
+_UNREADABLE_NAMES = (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, *UNREADABLE)
 
 _Extensions = list[tuple[x509.ExtensionType, bool]]
 
@@ -208,7 +209,7 @@ def program_identity(certificate: x509.Certificate) -> peers.TokenCertIdentity |
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, *UNREADABLE):
+    except _UNREADABLE_NAMES:
         return None
     cluster, token, rest = (uris[0] if len(uris) == 1 else "").removeprefix(f"{SCHEME}:").partition(_TOKEN)
     identifier, _, mark = rest.partition("/")
@@ -225,12 +226,7 @@ def server_identity(certificate: x509.Certificate) -> tuple[names.ClusterId, nam
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
         common = [str(part.value) for part in certificate.subject.get_attributes_for_oid(oid.NameOID.COMMON_NAME)]
-    except (
-        x509.ExtensionNotFound,
-        x509.DuplicateExtension,
-        x509.UnsupportedGeneralNameType,
-        *UNREADABLE,
-    ) as error:
+    except _UNREADABLE_NAMES as error:
         raise errors.IdentityError(
             "the certificate does not identify a server: its subject or its alternative names are missing or unreadable"
         ) from error
@@ -274,9 +270,7 @@ def is_signed_by(cert_pem: bytes, ca_pem: bytes) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
-    except exceptions.InvalidSignature:
-        return False
-    except ValueError:  # the subject names differ
+    except (exceptions.InvalidSignature, ValueError):  # the latter if the subject names differ
         return False
     return True
 

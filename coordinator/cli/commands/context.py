@@ -97,15 +97,18 @@ def use_context(name: str) -> int:
     return exits.Exit.OK
 
 
-@context.command("servers")
-@click.argument("servers", nargs=-1, required=True, metavar="URL...")
-@click.option(
+_CHANGED_CONTEXT = click.option(
     "--context",
     "name",
     default="",
     metavar="NAME",
     help="Change the context with this name [default: the current context].",
 )
+
+
+@context.command("servers")
+@click.argument("servers", nargs=-1, required=True, metavar="URL...")
+@_CHANGED_CONTEXT
 def set_servers(servers: tuple[str, ...], name: str) -> int:
     """Set the addresses that a context uses to connect to its system.
 
@@ -126,13 +129,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
 
 @context.command("ca")
 @click.argument("file", type=click.File("rb"), metavar="FILE")
-@click.option(
-    "--context",
-    "name",
-    default="",
-    metavar="NAME",
-    help="Change the context with this name [default: the current context].",
-)
+@_CHANGED_CONTEXT
 def set_ca(file: BinaryIO, name: str) -> int:
     """Replace the CA certificate of a context with the certificate in FILE.
 

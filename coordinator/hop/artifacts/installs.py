@@ -30,7 +30,6 @@ from tiercast import errors
 from tiercast.common import limits, redaction
 
 ROOM = 32  # enough for the machines of several sites; further machines retry
-BLOCK_BYTES = install_blocks.BLOCK_BYTES
 PIECE_BYTES = 16 * 1024  # the other transfers on a limited uplink wait for one piece
 DATA, WAITING, REJECTED, UNAVAILABLE = b"D", b"W", b"R", b"U"
 _REQUEST = re.compile(rb"([0-9a-f]{12}) ([0-9a-f]{64})(?: ([0-9]{1,12}))?\n")

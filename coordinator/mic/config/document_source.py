@@ -355,16 +355,18 @@ async def stored_files(ctx: context.RequestContext, prefix: bytes) -> tuple[base
     return tuple(base.File(text.name, text.text) for text in result)
 
 
+def missing_revision_error(revision: int) -> errors.NotFoundError:
+    hint = "run `tiercast history` to see the stored revisions"
+    return errors.NotFoundError(f"there is no revision {revision}, or it is no longer kept", hint=hint)
+
+
 async def load_stored_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     """Load an earlier revision's document for display, even if it is no longer valid. Raises `NotFoundError` if
     the revision is not stored.
     """
     body = await ctx.body(revision)
     if body is None:
-        raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is no longer kept",
-            hint="run `tiercast history` to see the stored revisions",
-        )
+        raise missing_revision_error(revision)
     document = await ctx.decode_document(body)
     return Prepared(document, body, model.digest(body), (), await kept_source.files_of_revision(ctx, revision))
 
@@ -376,10 +378,7 @@ async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Pre
     """
     body = await ctx.body(revision)
     if body is None:
-        raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is no longer kept",
-            hint="run `tiercast history` to see the stored revisions",
-        )
+        raise missing_revision_error(revision)
     prepared_revision = ctx.state.prepared
     is_known = (
         prepared_revision is not None and prepared_revision.record.revision == revision

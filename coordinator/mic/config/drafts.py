@@ -285,10 +285,7 @@ async def show(ctx: context.RequestContext, _caller: context.Caller, request: ba
     number = request.revision or ctx.state.version.revision
     record = ctx.state.records.get(number)
     if record is None:
-        raise errors.NotFoundError(
-            f"there is no revision {number}, or it is no longer kept",
-            hint="run `tiercast history` to see the stored revisions",
-        )
+        raise document_source.missing_revision_error(number)
     files = await _files(ctx, number) if request.document else ()
     return base.Shown(_revision(ctx, record), files)
 

@@ -21,7 +21,6 @@ from tiercast.common import wording
 
 RULE = "rename"
 LISTED = 3  # ambiguous renames in one error
-SEARCHED_BYTES = earlier_roles.SEARCHED_BYTES
 
 
 class InferredRenames(msgspec.Struct, frozen=True):

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, expansion, model, topology
+from coordinator.config import expansion, model, topology
 from coordinator.config.migration import mic
 from coordinator.host import logs
 from coordinator.mic.request import context
@@ -119,7 +119,7 @@ async def commit_operations(
 
     Raises `RefusedError` if the document would place the coordinator on too few members of the store.
     """
-    live, wanted = membership.by_name(ctx.state.content), _coordinator_addresses(expanded)
+    live, wanted = membership.by_name(ctx.state.content), mic.member_addresses(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
     present = await _current_members(ctx)
     if _has_members(present, by_id):
@@ -162,11 +162,6 @@ def _check_quorum(present: _CurrentMembers, placed: Mapping[names.ServerId, str]
             "after this change, the coordinator would run on too few members of the store",
             hint="run `tiercast plan` again",
         )
-
-
-def _coordinator_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
-    instances = topology.roles_of_type(expanded, core_params.MIC)
-    return {placed.server: placed.address for placed in instances if placed.server is not None}
 
 
 # --- what there is ----------------------------------------------------------------------------------------------------

@@ -53,10 +53,13 @@ def parse_csr(pem: str) -> tuple[bytes, str]:
     try:
         key = verified_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as error:
-        raise errors.UsageError(
-            "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
-        ) from error
+        raise unparsable_csr_error() from error
     return public_pem(key), join_lines.key_digest(join_lines.public_der(key))
+
+
+def unparsable_csr_error() -> errors.UsageError:
+    hint = "send a PKCS #10 request in PEM format"
+    return errors.UsageError("the certificate signing request cannot be parsed", hint=hint)
 
 
 def verified_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:

@@ -7,7 +7,6 @@ the request contains.
 """
 
 import msgspec
-from cryptography import exceptions, x509
 
 from coordinator import names
 from coordinator.config import model, public_addresses, topology
@@ -49,21 +48,13 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
         raise errors.NotAllowedError(f"the document does not place the calling role on {child.admit.server}")
     try:
         wanted = msgspec.json.decode(data, type=CertificateRequest)
-        key = enroll.verified_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))
-    except (
-        msgspec.DecodeError,
-        ValueError,
-        TypeError,
-        x509.InvalidVersion,
-        exceptions.UnsupportedAlgorithm,
-    ) as error:
-        raise errors.UsageError(
-            "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
-        ) from error
+    except (msgspec.DecodeError, ValueError) as error:
+        raise enroll.unparsable_csr_error() from error
+    public_pem, _digest = enroll.parse_csr(wanted.request_pem)
     places = addresses(ctx.state.document, child.admit.server)
     host_names = (child.admit.server, "localhost", *public_names(ctx.state.document, child.admit.server))
     ca = ctx.deps.authority
-    certificate = authority.issue_https(ca, enroll.public_pem(key), places, host_names, ctx.clock.wall())
+    certificate = authority.issue_https(ca, public_pem, places, host_names, ctx.clock.wall())
     return Issued(certificate.decode(), ca.ca_pem.decode())
 
 

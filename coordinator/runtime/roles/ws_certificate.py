@@ -46,8 +46,7 @@ class CertKeyPair(msgspec.Struct, frozen=True):
     @property
     def validity(self) -> tuple[float, float]:
         """Return the start and end of the certificate's validity as Unix times."""
-        parsed = x509.load_pem_x509_certificate(self.certificate)
-        return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
+        return certificates.validity(self.certificate)
 
     def covers(self, addresses: Sequence[str], host_names: Sequence[str] = ()) -> bool:
         """Return whether the certificate is valid for all these addresses and host names."""

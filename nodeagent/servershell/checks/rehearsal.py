@@ -69,7 +69,7 @@ async def run_check(check_env: CheckEnv, placed: expansion.PlacedRole) -> str:
         return ""
     try:
         await _wait_for_secrets(check_env, placed)
-        return await kind.rehearse(kind.read(placed.running_params), _context(check_env, placed))
+        return await kind.rehearse(kind.read(placed.running_params), detached_context(check_env, placed))
     except role.RoleRefusedError as refusal:
         return refusal.detail
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
@@ -87,7 +87,8 @@ async def _wait_for_secrets(check_env: CheckEnv, placed: expansion.PlacedRole) -
             await anyio.sleep(SECRETS_POLL_S)
 
 
-def _context(check_env: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
+def detached_context(check_env: CheckEnv, placed: expansion.PlacedRole) -> role.Context:
+    """Return the context for the code of a role type that runs in the server agent, without a role host."""
     layout = check_env.layout
     log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(

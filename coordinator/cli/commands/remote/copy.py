@@ -172,7 +172,5 @@ class ResumableDownload:
                 elif not view.connected:
                     self._progress.check_timeout(view.server, self._size)
         finally:
-            if view.state == exec_messages.RUNNING:
-                with contextlib.suppress(errors.TiercastError):
-                    api.read({view.server: offset}, stop=True)
+            api.stop_if_running(view, offset)
         return view

@@ -174,9 +174,7 @@ class Forwarder:
                 offset += len(view.data)
                 has_reader = has_reader and _pass_on(connection, view)
         finally:
-            if view.state == exec_messages.RUNNING:
-                with contextlib.suppress(errors.TiercastError):
-                    api.read({view.server: offset}, stop=True)
+            api.stop_if_running(view, offset)
         return remote.Session(view.server, view.state, size=max(0, view.size - offset), detail=view.detail)
 
     def _close(self, connection: socket.socket, pump: inputs.StreamedInput, *, is_reset: bool) -> None:

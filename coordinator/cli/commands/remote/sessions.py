@@ -65,6 +65,12 @@ class Sessions:
                     return tuple(remote.Session(one, exec_messages.UNKNOWN, detail=error.message) for one in offsets)
             self._console.sleep(RETRY_S)
 
+    def stop_if_running(self, view: remote.Session, offset: int) -> None:
+        """Stop a session that the command abandons. A failure is ignored."""
+        if view.state == exec_messages.RUNNING:
+            with contextlib.suppress(errors.TiercastError):
+                self.read({view.server: offset}, stop=True)
+
     def send(self, servers: Sequence[str], offset: int, data: bytes, *, last: bool) -> dict[str, remote.Accepted]:
         """Send input to sessions, and return how much each has accepted. During an outage, the result is empty."""
         request = remote.Send(id=self.id, servers=tuple(servers), offset=offset, data=data, last=last)

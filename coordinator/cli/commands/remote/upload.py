@@ -3,7 +3,6 @@
 The server keeps what has arrived under the file's digest, so a later session or command resumes from there.
 """
 
-import contextlib
 import hashlib
 import os
 import pathlib
@@ -94,9 +93,7 @@ class Upload:
                 if not view.connected:
                     self._progress.check_timeout(view.server, offset)
         finally:
-            if view.state == exec_messages.RUNNING:
-                with contextlib.suppress(errors.TiercastError):
-                    api.read({view.server: 0}, stop=True)
+            api.stop_if_running(view, 0)
         return view
 
     def _send(self, api: sessions.Sessions, server: str, offset: int) -> tuple[int, bool]:
