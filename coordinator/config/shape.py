@@ -146,11 +146,9 @@ def _reword_pattern_error(fault: Fault, kind: Any, value: object) -> Fault:  # n
     metas = [meta for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]
     forms = (_FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
     form = next(forms, None) or (_examples(kind) and f"written as {_examples(kind)}")
-    return (
-        msgspec.structs.replace(fault, message=f"must be {form}, but found {notation.format_value(value)}")
-        if form
-        else fault
-    )
+    if form:
+        return msgspec.structs.replace(fault, message=f"must be {form}, but found {notation.format_value(value)}")
+    return fault
 
 
 def _examples(kind: Any) -> str:  # noqa: ANN401

@@ -99,11 +99,9 @@ def _list_as_map_hint(items: Sequence[Any]) -> str:
     first = items[0] if items else None
     if isinstance(first, Mapping) and isinstance(first.get("name"), str):
         return f"write the name as the key, without a dash: {notation.flow_item(first['name'])}: ..."
-    return (
-        "write a map instead of a list: KEY: VALUE on each line, without a dash"
-        if items
-        else "write an empty map as {}"
-    )
+    if items:
+        return "write a map instead of a list: KEY: VALUE on each line, without a dash"
+    return "write an empty map as {}"
 
 
 def _text(value: str) -> str:

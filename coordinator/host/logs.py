@@ -186,11 +186,9 @@ def configure(
 
 def _text(record: logging.LogRecord) -> str:
     facts = "".join(f" {key}={_escape_controls(_redact(key, value))}" for key, value in _extra_fields(record).items())
-    return (
-        f"{_record_message(record)}{facts}\n{_stack(record)}"
-        if record.exc_info
-        else f"{_record_message(record)}{facts}"
-    )
+    if record.exc_info:
+        return f"{_record_message(record)}{facts}\n{_stack(record)}"
+    return f"{_record_message(record)}{facts}"
 
 
 def _record_message(record: logging.LogRecord) -> str:

@@ -93,11 +93,9 @@ class Upgrader:
         if subscriber.link is None:
             return upgrade.Reachability.NOTHING
         has_heartbeat = fresh.is_live and fresh.received is not None and fresh.received > since
-        return (
-            upgrade.Reachability.COORDINATOR
-            if has_heartbeat and not fresh.is_coordinator_silent(now)
-            else upgrade.Reachability.PARENT
-        )
+        if has_heartbeat and not fresh.is_coordinator_silent(now):
+            return upgrade.Reachability.COORDINATOR
+        return upgrade.Reachability.PARENT
 
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""

@@ -301,11 +301,9 @@ def _describe_start(item: records.Hold) -> str:
 
 
 def _describe_end(kind: str, server: str, site: str) -> str:
-    return (
-        f"{_describe_freeze_scope(site)} thawed"
-        if kind == holds.FREEZE
-        else f"maintenance of {_format_subjects([(server, site)])} ended"
-    )
+    if kind == holds.FREEZE:
+        return f"{_describe_freeze_scope(site)} thawed"
+    return f"maintenance of {_format_subjects([(server, site)])} ended"
 
 
 def _event(ctx: context.RequestContext, author: str, subject: tuple[str, str, str], reason: str) -> records.Event:

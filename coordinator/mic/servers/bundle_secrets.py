@@ -53,8 +53,6 @@ async def _public_key(ctx: context.RequestContext, server_id: names.ServerId) ->
     is_current = item is not None and signed.content.key_digest == certificates.key_digest(
         certificates.public_key(item.value)
     )
-    return (
-        item.value
-        if item is not None and is_current and server_id not in ctx.state.content.trust.content.revoked
-        else b""
-    )
+    if item is not None and is_current and server_id not in ctx.state.content.trust.content.revoked:
+        return item.value
+    return b""

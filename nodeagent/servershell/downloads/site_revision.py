@@ -215,12 +215,10 @@ class SiteRevisionLookup:
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
             return revision_package.PackageResponse()  # the coordinator or the relay runs an older release
+        if code:
+            _raise_unreachable(f"the coordinator has not responded ({code})")
         try:
-            return (
-                _raise_unreachable(f"the coordinator has not responded ({code})")
-                if code
-                else msgspec.json.decode(response, type=revision_package.PackageResponse)
-            )
+            return msgspec.json.decode(response, type=revision_package.PackageResponse)
         except msgspec.DecodeError:
             _raise_unreachable("the coordinator's response cannot be read")
 

@@ -55,11 +55,9 @@ class SentIds:
 
     def find(self, sender_id: str, value: bytes) -> EarlierEntry | None:
         record = self._records.get(_digest(sender_id.encode()))
-        return (
-            None
-            if record is None
-            else EarlierEntry(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
-        )
+        if record is None:
+            return None
+        return EarlierEntry(_position(record), _FIELDS.unpack_from(record)[1] == _digest(value)[:8])
 
     def restore(self, records: Sequence[bytes]) -> None:
         """Add those of the newest records that a power cut has removed from the file."""

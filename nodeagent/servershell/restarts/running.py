@@ -375,11 +375,9 @@ class RevisionTracker:
     def desired_pins(self, own: objects.Admission) -> tuple[str, ...]:
         """Return the versions of the secrets in the revision that this server should run."""
         expanded = self.application_excerpt(self.desired_content(own).digest, own)
-        return (
-            ()
-            if expanded is None
-            else tuple(sorted(one.pin for one in secret_references.of_server(expanded, own.name)))
-        )
+        if expanded is None:
+            return ()
+        return tuple(sorted(one.pin for one in secret_references.of_server(expanded, own.name)))
 
     def settled_calls(self, own: objects.Admission) -> set[rotation_progress.CallSide]:
         """Return this application's part of `Progress.calls`."""
@@ -436,11 +434,9 @@ class RevisionTracker:
             return ""
         digest = unconfirmed.previous.digest
         previous = None if wanted.digest in {digest, self.content.digest} else self.application_excerpt(digest, own)
-        return (
-            ""
-            if previous is None
-            else next(needs.items(previous, own.name).describe_missing(self._available_items(previous)), "")
-        )
+        if previous is None:
+            return ""
+        return next(needs.items(previous, own.name).describe_missing(self._available_items(previous)), "")
 
     def _available_items(self, wanted: expansion.Expanded) -> frozenset[str]:
         """Return the items for which a switch to `wanted` need not wait. Only `default` waits for

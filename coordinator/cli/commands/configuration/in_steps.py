@@ -57,11 +57,9 @@ def confirmation_prompt(planned: base.Planned, step: int | None) -> str:
     """Return the wording for a migration's confirmation prompt, such as `take these 3 steps`."""
     step_count = len(planned.steps)
     if step is not None and step < step_count:
-        return (
-            f"take the first {step} of these {step_count} steps"
-            if step > 1
-            else f"take the first of these {step_count} steps"
-        )
+        if step > 1:
+            return f"take the first {step} of these {step_count} steps"
+        return f"take the first of these {step_count} steps"
     return f"take these {step_count} steps"
 
 

@@ -185,11 +185,9 @@ def with_changes(state: mic_state.State, changes: Iterable[pending.PendingChange
         return None
     restart_policy = msgspec.structs.replace(restart_policy or objects.RestartPolicy(""), pending=listed)
     has_window = any(change.conditions.period for change in listed)
-    return (
-        restart_policy
-        if has_window or not restart_policy.period
-        else msgspec.structs.replace(restart_policy, period="", keep=0)
-    )
+    if has_window or not restart_policy.period:
+        return restart_policy
+    return msgspec.structs.replace(restart_policy, period="", keep=0)
 
 
 def _pending_entries(

@@ -72,11 +72,9 @@ def current(ctx: context.RequestContext) -> context.RequestContext:
         return tracks.context_for_track(ctx, name, record.applications)
     entry = state.rollouts.get(state.rollout)
     is_single = state.prepared is None and entry is not None and entry.applications
-    return (
-        tracks.context_for_history_entry(ctx, entry)
-        if entry is not None and is_single
-        else tracks.context_for_track(ctx, tracks.JOINT)
-    )
+    if entry is not None and is_single:
+        return tracks.context_for_history_entry(ctx, entry)
+    return tracks.context_for_track(ctx, tracks.JOINT)
 
 
 def track_for_request(ctx: context.RequestContext, application: str, revision: int) -> context.RequestContext:

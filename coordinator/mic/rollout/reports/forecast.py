@@ -284,11 +284,9 @@ def _probable_revision(ctx: context.RequestContext, server: names.ServerId) -> i
         if owed is not None and owed.changes[0] in records
         else 0
     )
-    return (
-        before
-        if before in records
-        else effective.running_revision(ctx.state.target, server, view.targets[server].site).revision
-    )
+    if before in records:
+        return before
+    return effective.running_revision(ctx.state.target, server, view.targets[server].site).revision
 
 
 async def _load(

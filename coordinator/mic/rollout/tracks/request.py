@@ -213,11 +213,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         reasons against the migration are listed.
         """
         migration_plan, refusals = self.way, self.plan.refusals
-        return (
-            steps.permanent_obstacles(migration_plan, refusals)
-            if migration_plan and migration_plan.refusals
-            else refusals
-        )
+        if migration_plan and migration_plan.refusals:
+            return steps.permanent_obstacles(migration_plan, refusals)
+        return refusals
 
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:
