@@ -7,6 +7,7 @@ from typing import TypeVar
 import msgspec
 
 from coordinator.mic import deploy_scope
+from coordinator.mic.config import returning
 from coordinator.mic.recovery import last_revision
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
@@ -20,6 +21,11 @@ MOST = 2**63  # the largest number that store and links can encode
 SEARCHED_BYTES = 4096  # in a body up to this size, a search for digits is faster than a walk through the request
 _DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)  # several times faster than a regular expression
 _LONG_NUMBER = b"0" * 19
+_SHOW_PRESENCE = frozenset({
+    base.Verb.STATUS, base.Verb.ROLLOUT, base.Verb.APPLICATIONS, base.Verb.UPGRADE_STATUS, base.Verb.SERVERS,
+    base.Verb.DESCRIBE, base.Verb.NODES, base.Verb.ROLES, base.Verb.ROLE, base.Verb.JOBS, base.Verb.EXEC_TARGETS,
+})  # fmt: skip
+"""The views that show servers as offline. The metrics are not among them, because a slow scrape counts as an outage."""
 
 _Request = TypeVar("_Request", bound=msgspec.Struct)
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
@@ -41,6 +47,8 @@ def _verb(route: routes.Route) -> Verb:
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         request = decode(body, route.request)
         caller = await deploy_scope.authorize(ctx, caller, route, request)
+        if ctx.has_grace_timer and route.verb in _SHOW_PRESENCE:
+            await returning.wait_for_first_reports(ctx)
         if may_wait and ctx.kv is not None and request.wait_s > 0:  # type: ignore[attr-defined]  # checked above
             with ctx.kv.ceilings.waits.hold(caller.name):
                 response = await act(ctx, caller, request)

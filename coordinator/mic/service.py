@@ -253,6 +253,7 @@ class Mic:
 
     async def _settle(self) -> None:
         """Wait until all servers have connected to this coordinator, or have had enough time to do so."""
+        self.ctx.has_grace_timer = True
         with anyio.move_on_after(limits.SILENT_S):
             while not returning.are_all_connected(self.ctx.convergence):
                 await self.ctx.notifier.wait()

@@ -1,8 +1,8 @@
-"""Lets a request wait for servers that are reconnecting, instead of rejecting it because they are offline.
+"""Lets a request wait for servers that are reconnecting, instead of treating them as offline.
 
-A server is disconnected for a second or two after its relay or the coordinator has moved. A request waits only if
-it would otherwise be rejected, and for at most `PATIENCE_S` seconds. No request waits for a server that has been
-disconnected for more than `LINKED_AGAIN_S` seconds.
+A server is disconnected for a second or two after its relay or the coordinator has moved. A change waits only if
+it would otherwise be rejected, and not for a server that has been disconnected for more than `LINKED_AGAIN_S` seconds.
+A view waits only on a new coordinator. No request waits for more than `PATIENCE_S` seconds.
 """
 
 from collections.abc import Collection, Mapping
@@ -12,8 +12,9 @@ import anyio
 from coordinator import names
 from coordinator.config.changes import transition
 from coordinator.config.rules import change_rules
-from coordinator.mic.request import context
+from coordinator.mic.request import context, health
 from coordinator.propagation import convergence, server_facts
+from coordinator.support import conditions
 from tiercast.common import limits
 
 PATIENCE_S = limits.SILENT_S
@@ -57,6 +58,16 @@ def reconnecting_servers(ctx: context.RequestContext) -> _Servers:
     """Return the servers that are reconnecting now."""
     view = ctx.convergence
     return expected_to_reconnect(view.targets, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
+
+
+async def wait_for_first_reports(ctx: context.RequestContext) -> None:
+    """Wait until a new coordinator knows which servers are offline: each server has reported, or has had the time."""
+
+    def is_unknown(one: names.ServerId) -> bool:
+        return not ctx.convergence.facts[one].heard and health.server_condition(ctx, one).presence == conditions.OFFLINE
+
+    while not ctx.settled and ctx.step_down_reason is None and any(map(is_unknown, ctx.convergence.targets)):
+        await ctx.notifier.wait()
 
 
 def may_pass_after_reconnect(refusals: Collection[transition.Refusal]) -> bool:

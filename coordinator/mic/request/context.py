@@ -186,6 +186,7 @@ class RequestContext:
         self.servers = server_requests.ServerRequests(self.master, deps.clock, self.dispatch_outputs, self._authority)
         self.began_at = deps.clock.monotonic()
         """Since when the servers have been able to connect to this coordinator."""
+        self.has_grace_timer = False
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.

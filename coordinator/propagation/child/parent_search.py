@@ -123,6 +123,10 @@ class Search:
         self.parents: tuple[events.Parent, ...] = ()
         self.relays: tuple[events.Parent, ...] = ()
         """The parents that are relays of the child's own site. Asking them costs the site's line nothing."""
+        self.coordinators: tuple[events.Parent, ...] = ()
+        """Those of a server agent. Every parent of another child is a coordinator."""
+        self._silent_server = ""
+        """The server of the last connection, if that server fell silent and another coordinator can take over."""
         self.latest: events.Parent | None = None
         """The parent of the current connection, or of the last one."""
         self._lags: dict[events.Parent, int] = {}
@@ -220,13 +224,21 @@ class Search:
         if self.main is None:
             if now < self._not_before:
                 return ()
-            self.main = self._next_referrer_attempt(now) or self._attempt(
-                self.parents[self._next % len(self.parents)], now
-            )
+            self.main = self._next_referrer_attempt(now) or self._attempt(self._next_parent(), now)
             return (self._dial(self.main),)
         if self.candidate is not None or self.main.phase is not AttemptPhase.LINKED or now < self._candidate_at:
             return ()
         return self._seek_candidate(self.main, now, stale=stale, quiet=quiet, relays_only=relays_only)
+
+    def _next_parent(self) -> events.Parent:
+        """An attempt to reach an unplugged server takes seconds, so its possible successors come first."""
+        order = self.parents
+        if self._silent_server:
+            order = tuple(sorted(order, key=lambda one: (self._is_peer(one), one.server == self._silent_server)))
+        return order[self._next % len(order)]
+
+    def _is_peer(self, parent: events.Parent) -> bool:
+        return bool(self.coordinators) and parent not in self.coordinators and parent not in self.relays
 
     def expect_response(self, now: float) -> None:
         """Record that the parent has been sent a request that it should answer promptly."""
@@ -283,6 +295,10 @@ class Search:
         self.candidate = self._attempt(better[self._tried % len(better)], now)
         self.candidate.newer_only = asking
         self._tried += 1
+        # A peer forwards no acks, so after a failover the server looks offline until it finds the new coordinator.
+        follows_failover = len(self.coordinators) > 1 and self._is_peer(main.parent) and now - main.since < _SEARCH_S
+        if follows_failover and self._tried % len(better):
+            self._candidate_at = now
         return (self._dial(self.candidate),)
 
     def _next_referrer_attempt(self, now: float) -> Attempt | None:
@@ -407,10 +423,10 @@ class Search:
         if was_link and self._is_urgent and len(self.parents) > 1:
             self._searches_until = now + _SEARCH_S
         if was_link:
-            self._next, self._round = (
-                -1,
-                0,
-            )  # the first parent again, with jitter: many children may have lost it
+            hosts = {parent.server for parent in self.coordinators or self.parents}
+            is_silent = now - attempt.heard > limits.SILENT_S and len(hosts) > 1 and attempt.parent.server in hosts
+            self._silent_server = attempt.parent.server if is_silent else ""
+            self._next, self._round = -1, 0  # the first parent again, with jitter: many children may have lost it
         if attempt is self.candidate:
             self.candidate = None
             return False

@@ -126,7 +126,6 @@ class Subscriber:
             is_urgent=forwards_user_requests,
         )
         self._referrals = referrals.ParentList(())
-        self._coordinators: tuple[events.Parent, ...] = ()
         self._unplaced = False
         self._check_at = 0.0
         self._last_beat_at = -math.inf
@@ -173,13 +172,13 @@ class Subscriber:
 
     def set_stream_parents(self, relays: tuple[events.Parent, ...], coordinators: tuple[events.Parent, ...]) -> None:
         """Tell a server which of its parents are the relays of its site, and which are coordinators."""
-        self._search.relays, self._coordinators = relays, coordinators
+        self._search.relays, self._search.coordinators = relays, coordinators
 
     def stream_parents(self) -> parent_search.StreamSources:
         """Return the parents from which a server gets its artifacts and published keys."""
         search = self._search
         return parent_search.order_stream_parents(
-            search.relays, self._coordinators, search.latest, search.cut_off_parents
+            search.relays, search.coordinators, search.latest, search.cut_off_parents
         )
 
     def redial(self, now: float) -> tuple[Output, ...]:

@@ -9,6 +9,7 @@ import pytest
 from coordinator import names
 from coordinator.mic import service
 from coordinator.mic.config import returning
+from coordinator.mic.views import last_seen
 from coordinator.propagation import server_facts
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
@@ -143,3 +144,29 @@ async def test_a_new_mic_goes_on_as_soon_as_all_servers_have_come(monkeypatch: p
         assert not served.ctx.settled
         tree.connect(linked.n1)
         await mic_world.until(lambda: served.ctx.settled)
+
+
+async def _after_a_failover(linked):
+    await linked.begin()
+    linked.back()
+    await last_seen.Watcher(linked.served.ctx).commit()
+    linked.served, linked.tree = await linked.world.open()
+    linked.served.ctx.has_grace_timer = True
+    linked.tree.connect(mic_world.FIRST)
+    linked.tree.ack(mic_world.FIRST)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("verb", [base.Verb.STATUS, base.Verb.SERVERS, base.Verb.ROLES])
+async def test_a_new_coordinator_does_not_call_a_server_offline_that_has_yet_to_connect(verb):
+    await _after_a_failover(linked := Linked())
+    code, answer = await linked.during(lambda: linked.world.ask(linked.served, verb), linked.back)
+    assert (code, "'online'" in str(answer), "'offline'" in str(answer)) == ("", True, False), answer
+
+
+@pytest.mark.anyio
+async def test_a_server_that_misses_the_grace_period_of_a_new_coordinator_is_offline():
+    await _after_a_failover(linked := Linked())
+    ask = lambda: linked.world.ask(linked.served, base.Verb.STATUS)  # noqa: E731
+    _, answer = await linked.during(ask, linked.served.ctx.end_grace_period)
+    assert [one["server"] for one in answer["rollout"]["absent"]] == ["n1"]

@@ -68,3 +68,45 @@ def test_streams_follow_the_parent_and_avoid_a_relay_without_a_line():
     assert order(coordinator) == [["first", "second"], ["coordinator"]], "a restarting relay is worth waiting for"
     assert order(second, {first}) == [["second"], ["coordinator", "first"]]
     assert order(coordinator, {first, second}) == [["coordinator"], ["first", "second"]]
+
+
+MICS = tuple(events.Parent(f"c{number}", f"10.0.2.{number}", 7401) for number in (1, 2, 3))
+
+
+def _agent(coordinators, relays=(), *, linked_to):
+    search = parent_search.Search()
+    search.relays, search.coordinators = relays, coordinators
+    search.set_parents((*relays, *coordinators, OTHER), 0.0)
+    while search.seek(0.0, stale=False)[0].parent != linked_to:
+        search.remove_attempt(search.main, 0.0)
+    search.on_welcome(search.main, 0.0)
+    return search
+
+
+def _failing_attempts(search, now, limit):
+    found = []
+    while len(found) < limit and (dials := search.seek(now, stale=False)):
+        found.append(dials[0].parent)
+        search.remove_attempt(search.by_dial(dials[0].dial), now)
+    return found
+
+
+def test_an_agent_dials_the_other_coordinators_before_a_server_that_has_fallen_silent():
+    relay, silent_at = events.Parent("c1", "10.0.2.1", 7402), limits.SILENT_S + 1
+    for coordinators, relays, lost_at, expected in (
+        (MICS, (), silent_at, [*MICS[1:], MICS[0], OTHER]),
+        (MICS, (relay,), silent_at, [*MICS[1:], relay, MICS[0], OTHER]),
+        (MICS, (), 1.0, [*MICS, OTHER]),  # the connection was closed
+        (MICS, (IC,), silent_at, [IC, *MICS, OTHER]),
+        (MICS[:1], (relay,), silent_at, [relay, MICS[0], OTHER]),
+    ):
+        search = _agent(coordinators, relays, linked_to=(*relays, *coordinators)[0])
+        search.remove_attempt(search.main, lost_at)
+        assert _failing_attempts(search, lost_at, len(expected)) == expected
+
+
+def test_an_agent_that_has_just_fallen_back_to_a_peer_asks_all_coordinators_in_one_round():
+    search = _agent(MICS, linked_to=OTHER)
+    for number in (1, 2):
+        assert _failing_attempts(search, number * limits.PREFERRED_PARENT_RETRY_S, 9) == list(MICS)
+    assert _failing_attempts(search, limits.STALE_S, 9) == [MICS[0]]
