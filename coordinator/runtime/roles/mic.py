@@ -23,7 +23,7 @@ from coordinator.api.direct import server as direct_server
 from coordinator.config import core_params, topology
 from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
 from coordinator.hop.artifacts import installs
-from coordinator.host import compatibility, disk, logs, machine_addresses, role_types
+from coordinator.host import compatibility, disk, logs, machine_addresses, role_types, ticks
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
@@ -55,6 +55,7 @@ from coordinator.runtime.roles import (
 )
 from coordinator.runtime.store import control_socket, early_member, engine, member_details, shared_level, snapshots
 from coordinator.store import port
+from coordinator.store.backends.raft import store as raft_store
 from coordinator.support import connection_errors
 from coordinator.trust import authority
 from tiercast import errors
@@ -65,6 +66,7 @@ POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
 MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet
 MOVES_S = 0.05  # while the store moves, and nothing can be changed
 COPY_ENDS_S = 5.0
+CHECK_FILES_S = 5.0  # an idle coordinator wakes at this interval anyway
 START_S = limits.READY_TIMEOUT_S / 3  # the longest that the role host waits for the store to load
 _ELSEWHERE = (
     leadership.LeadershipHeldError,
@@ -235,6 +237,9 @@ class MicRole:
                 tasks.start_soon(snapshots.save_periodically, store, root)
                 tasks.start_soon(self._move.remove_old_group)
                 tasks.start_soon(self._artifacts.run_sync_loop, store)
+                if isinstance(store, raft_store.RaftStore):
+                    check_files = functools.partial(store.check_files, self._context.changed)
+                    tasks.start_soon(ticks.repeat, check_files, CHECK_FILES_S)
                 if shared:
                     tasks.start_soon(shared_level.run_upgrade_loop, self._request_context, store.raise_level)
                 await reopened.wait()
@@ -283,6 +288,8 @@ class MicRole:
                     await self._store.close()
 
     def report(self) -> role.Report:
+        if isinstance(self._store, raft_store.RaftStore) and self._store.lost_files:
+            return role.Report(role.Health.DEGRADED, errors.DamagedError.code, self._store.lost_files[0])
         report = self._report_leadership()
         if report.health is not role.Health.HEALTHY:
             return report

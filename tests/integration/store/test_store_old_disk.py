@@ -5,9 +5,10 @@ import shutil
 
 import pytest
 
-from coordinator.store.backends.raft import catching_up
-from coordinator.store.backends.raft.disk import files, journal
-from tests.support import conditions, store_disk, store_group
+from coordinator.store import commands
+from coordinator.store.backends.raft import catching_up, store
+from coordinator.store.backends.raft.disk import files, journal, snapshot
+from tests.support import conditions, store_disk, store_group, store_writer
 from tiercast import errors
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
@@ -154,3 +155,32 @@ async def test_an_emptied_member_waits_for_a_member_that_may_still_accept_its_ol
     await conditions.eventually(has_caught_up)
     assert await emptied.get(b"/before") is not None
     await group.close()
+
+
+def _delete(pattern):
+    return lambda directory: [path.unlink() for path in directory.glob(pattern)]
+
+
+def _swap_for_a_copy(directory):
+    shutil.copytree(directory.rename(directory.with_name("moved")), directory)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [shutil.rmtree, _swap_for_a_copy, _delete("*"), _delete(f"{journal.PREFIX}*"), _delete(f"{snapshot.PREFIX}*")],
+)
+async def test_a_running_member_reports_that_its_files_are_gone_and_keeps_serving(tmp_path, damage):
+    options = {"clock": store_writer.RealClock(), "random": store_disk.SeededRandom(5), "create": True}
+    async with await store.open_store(tmp_path / "store", cluster=store_group.CLUSTER, **options) as member:
+        await member.commit(commands.Txn(success=(commands.put(b"/before", b"1"),)))
+        await member.take_snapshot()
+        member.check_files(pytest.fail)
+        assert not (await member.status()).alarms
+        damage(tmp_path / "store")
+        changes = []
+        for _ in range(2):
+            member.check_files(lambda: changes.append(member.lost_files))
+        (alarm,) = (await member.status()).alarms
+        assert "tiercast backup create" in alarm
+        assert changes == [(alarm,)]
+        assert await member.snapshot(tmp_path / "export") == member.revision

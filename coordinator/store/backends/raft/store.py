@@ -54,6 +54,8 @@ class RaftStore:
         self._group = lost_commits.group_id(raft_member.opened.identity)
         self._lost: tuple[str, ...] = ()
         """The messages about lost data that the last call of `lost` returned."""
+        self.lost_files: tuple[str, ...] = ()
+        """The alarm of the last call of `check_files`, if any."""
         self._closed = False
 
     @property
@@ -199,7 +201,7 @@ class RaftStore:
             sealed=bool(self._state.sealed),
             level=self._state.level,
             next_level=max(self._member.machine.levels.common_level, self._state.level),
-            alarms=(*lost_commits.alarms(core, self._lost), *self._member.disk_space.alarms),
+            alarms=(*lost_commits.alarms(core, self._lost), *self._member.disk_space.alarms, *self.lost_files),
         )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
@@ -269,6 +271,25 @@ class RaftStore:
     async def check(self) -> port.CheckReport:
         """Check the store for damage by reading every record and digest on disk."""
         return await self._member.compactor.run_exclusive(lambda: _check(self._directory))
+
+    def check_files(self, on_change: Callable[[], None]) -> None:
+        """Notice if the member's files have been deleted, which fails no write to the open journal. The member keeps
+        running, because its memory may be the last copy of the data.
+        """
+        directory, needs_snapshot = self._directory, self._member.opened.writer.needs_snapshot
+        try:
+            is_whole = self._closed or (
+                directory.is_in_place()
+                and journal.exists(directory)
+                and not (needs_snapshot and snapshot.newest_name(directory) is None)
+            )
+        except OSError as error:
+            is_whole = error.errno in files.SCARCE and not self.lost_files  # a lack of descriptors shows nothing new
+        remedy = "restore it" if self._member.alone else "stop this server and run `tiercast store rejoin` on it"
+        alarm = f"the store's files are gone from the disk; run `tiercast backup create` now, then {remedy}"
+        if is_whole == bool(self.lost_files):
+            self.lost_files = () if is_whole else (alarm,)
+            on_change()
 
     async def close(self) -> None:
         if not self._closed:

@@ -206,6 +206,10 @@ class DiskFiles:
                 hint="stop the server with `tiercast server stop`, or specify another directory with --dir",
             ) from error
 
+    def is_in_place(self) -> bool:
+        """Return whether the path still leads to the directory that was opened. Raises `OSError` if it is gone."""
+        return os.path.samestat(os.fstat(self._names), self._directory.stat())
+
     def names(self) -> Sequence[str]:
         return sorted(path.name for path in self._directory.iterdir() if path.name != "lock")
 

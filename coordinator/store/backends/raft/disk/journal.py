@@ -121,6 +121,11 @@ class Journal:
         """Return the size of the current file."""
         return self._appender.offset
 
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether the first entries are no longer in the journal. Any thread may read this."""
+        return self._starts[0][1].index > 0
+
     def has_space(self, size_bytes: int) -> bool:
         """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. The safety margin,
         which is kept for terms and votes, does not count as available.
