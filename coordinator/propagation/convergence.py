@@ -89,6 +89,7 @@ class Convergence:
         self._newer_sites: frozenset[str] = frozenset()
         self._newer: set[names.ServerId] = set()
         """The servers that have been `stale` because they kept a newer revision than a recovery has found."""
+        self._leaving: tuple[names.ServerId, ...] = ()
         self._failed: set[names.ServerId] = set()
         """The servers whose state was `failed` when it was last computed."""
 
@@ -162,6 +163,7 @@ class Convergence:
             if placed and facts.oldest == names.NO_VERSION:
                 facts.oldest = placing
         self.targets = dict(request)
+        self._leaving = tuple(server for server, item in request.items() if item.leaving)
         for server, facts in self.facts.items():
             facts.asked = self.targets.get(server)
 
@@ -547,6 +549,12 @@ class Convergence:
                 Sync.HELD: counts[Sync.HELD] + waiting,
             }
         return self.expected.unreached_servers_summary(counts, reachable, len(self.targets))
+
+    @property
+    def released_count(self) -> int:
+        """Return how many of the ready servers in `summary` have been removed, and are about to become unassigned."""
+        counted = (server for server in self._leaving if not self.expected.is_reached_by_staged_rollout(server))
+        return sum(self.facts[server].sync is _CONVERGED for server in counted)
 
     def is_waiting_for_window(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server

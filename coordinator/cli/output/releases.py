@@ -70,7 +70,7 @@ def _subject(release: stages.Release) -> str:
 def _waiting_site_labels(sites: stages.Sites) -> list[str]:
     offline = frozenset(sites.offline)
     return [
-        *(f"{site} (offline)" for site in sites.offline),
+        *(f"{site} ({'partly ' if site in sites.begun else ''}offline)" for site in sites.offline),
         *(site for site in sites.waiting if site not in offline),
     ]
 

@@ -67,7 +67,7 @@ def with_current_state(ctx: context.RequestContext, rollout: state_records.Rollo
     """
     if not is_active(ctx, rollout):
         return rollout
-    summary = ctx.convergence.summary
+    summary, released = ctx.convergence.summary, ctx.convergence.released_count
     state = summary.state
     if state in _OPEN and not ctx.settled:  # servers are still connecting after a failover
         before = rollout.state
@@ -75,9 +75,9 @@ def with_current_state(ctx: context.RequestContext, rollout: state_records.Rollo
     return msgspec.structs.replace(
         rollout,
         state=state,
-        ready=summary.ready,
-        reachable=summary.reachable,
-        asked=summary.asked,
+        ready=summary.ready - released,
+        reachable=summary.reachable - released,
+        asked=summary.asked - released,
         converged_ms=converged_ms(ctx, rollout),
     )
 

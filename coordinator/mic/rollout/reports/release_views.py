@@ -80,7 +80,9 @@ def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
     return () if scope is None else scope.programs[:PROGRAMS]
 
 
-def _sites(ctx: context.RequestContext, attribution: faults.FailureAttributor) -> stages.Sites:
+def _sites(
+    ctx: context.RequestContext, attribution: faults.FailureAttributor, *, is_active: bool = False
+) -> stages.Sites:
     view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
     found: dict[str, set[str]] = collections.defaultdict(set)
     for server, entry in view.targets.items():
@@ -90,6 +92,13 @@ def _sites(ctx: context.RequestContext, attribution: faults.FailureAttributor) -
             if not health.has_ever_connected(ctx, server):
                 found["not_installed"].add(entry.site)
                 continue
+            if (
+                is_active
+                and entry.leaving
+                and not view.facts[server].links
+                and entry.site in ctx.state.document.structure
+            ):
+                continue  # a removed server may never return, and its site does not wait for it
             found["waiting"].add(entry.site)
             if not view.facts[server].links:
                 found["offline"].add(entry.site)
@@ -130,7 +139,7 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
         message=record.message,
         programs=_programs(scope),
         state=stages.RUNNING if is_open else min(states, key=_WORST_FIRST.index),
-        sites=_sites(ctx, attribution),
+        sites=_sites(ctx, attribution, is_active=True),
         applications=entry.applications,
     )
 

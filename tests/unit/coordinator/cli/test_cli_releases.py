@@ -34,6 +34,11 @@ def release(revision, message="", state="running", **sites):
             "99 sites run this change; it waits for b002 (offline), b001",
         ),
         (
+            release(5, waiting=("central",), offline=("central",), begun=("central",)),
+            [],
+            "this change waits for central (partly offline)",
+        ),
+        (
             release(5, not_installed=("b102",)),
             [release(4, state="paused", waiting=MANY)],
             "revision 4 (shop) is still paused\nb102 is not installed yet",

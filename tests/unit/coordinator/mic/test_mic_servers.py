@@ -9,6 +9,7 @@ from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic import dispatch, startup
 from coordinator.mic.request import context, permissions, rollout_history
+from coordinator.mic.rollout.reports import release_views
 from coordinator.mic.state import high_water_mark, keys, records
 from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import events, messages, objects
@@ -493,3 +494,31 @@ def test_a_number_that_no_store_can_hold_is_refused(verb, body):
         assert (code, b"too large" in data) == ("usage", True)
 
     anyio.run(main)
+
+
+@pytest.mark.anyio
+async def test_a_removed_server_neither_delays_its_site_while_offline_nor_counts_once_it_has_stopped():
+    def add_spare(plain):
+        plain["servers"].update(n2={"interfaces": {"lan": "10.2.0.12"}})
+        plain["roles"]["web2"] = plain["roles"]["web1"]
+        plain["structure"]["north"].update(n2=["web2"])
+
+    world = mic_world.World()
+    served, tree = await world.open()
+    served.ctx.settled = True
+    *staying, removed = mic_world.FIRST, await world.enroll(served, "n1"), await world.enroll(served, "n2")
+    assert (await world.apply(served, builders.modify(add_spare)))[0] == ""
+    for server in (*staying, removed):
+        tree.connect(server)
+        tree.ack(server)
+    tree.leave(removed)
+    _, applied = await world.apply(served, builders.document())
+    for server in staying:
+        tree.ack(server)
+    entry = served.ctx.state.rollouts[applied["rollout"]]
+    assert not (await release_views.describe_active_change(served.ctx, entry)).sites.waiting
+
+    tree.connect(removed)
+    tree.ack(removed, messages.Level.RELEASED)
+    _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=entry.id))
+    assert [view[name] for name in ("state", "ready", "reachable", "asked")] == ["converged", 2, 2, 2]
