@@ -14,10 +14,11 @@ import time
 from bench.demo import cluster
 from tests.drill import network
 from tests.drill.keys import system as systems
-from tests.support import conditions, outage_system
+from tests.support import conditions, outage_system, steady_client
 
 CUT_S = (3.0, 11.0)
 WEB_PORT = 8443
+SAFE_TTL_S = 10  # a lock with this TTL outlasts a planned change
 REFUSED, UNCONFIRMED = 4, 6  # exit codes
 
 
@@ -90,8 +91,18 @@ def replace_member(system, _rng):
     system.world.start(server)
 
 
+def _resize(system, count):
+    system.wait(lambda: not system.world.run("apply", str(system.document), "--yes").code, "the change")
+    system.wait(
+        lambda: sum(role.startswith("mic") for role, _ in system.find_processes()) == count, f"{count} coordinators"
+    )
+    system.wait(system.is_whole, "all servers are ready")
+
+
 def shrink_and_grow(system, rng):
-    """The cluster shrinks to c1, and grows to three coordinators again."""
+    """The cluster shrinks to c1, and grows to three coordinators again. Neither change may fail a call of a default
+    client or cost it a lock. The pauses are only printed, because they depend on the load.
+    """
     if "--remove-coordinators" not in system.run("apply", "--help-all").out:  # an earlier release
         return
     with system.document.with_suffix(".resizing").open("ab", buffering=0) as file:
@@ -99,14 +110,14 @@ def shrink_and_grow(system, rng):
         fcntl.flock(file, fcntl.LOCK_EX)  # waits for the programs' last applies
         fcntl.flock(file, fcntl.LOCK_UN)
         greeting = f"resized{rng.getrandbits(16)}"
-        for count in (1, 3):
+        options = {"python": pathlib.Path(cluster.command()).with_name("python"), "token": system.add_account("steady")}
+        for count, change in ((1, "shrinking"), (3, "growing")):
             system.write_document(greeting, count)
-            system.wait(lambda: not system.world.run("apply", str(system.document), "--yes").code, "the change")
-            system.wait(
-                lambda count=count: sum(role.startswith("mic") for role, _ in system.find_processes()) == count,
-                f"{count} coordinators",
-            )
-            system.wait(system.is_whole, "all servers are ready")
+            with steady_client.running(
+                system.world, outage_system.OPERATOR, systems.PATIENCE_S, ttl_s=SAFE_TTL_S, **options
+            ) as client:
+                _resize(system, count)
+            print(f"         {change} paused the keys for {client.pause_s:.1f} s", flush=True)
         file.truncate(0)
 
 

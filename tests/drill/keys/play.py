@@ -14,7 +14,7 @@ import time
 
 from tests.drill.keys import balancers, checks, faults, rewinds, schemas, settings_readers
 from tests.drill.keys import system as systems
-from tests.support import conditions, outage_system
+from tests.support import conditions, outage_system, steady_client
 from tiercast.api import kv
 from tiercast.connection import api_client, key_requests
 
@@ -68,6 +68,8 @@ class Drill:
             self._check_journals()
         except conditions.NotReachedError as error:
             self.violations.append(str(error))
+        except steady_client.DisturbedError as error:
+            self.violations.append(f"`{self.outages[-1][0]}` has disturbed a default client: {error}")
         finally:
             for balancer in self.balancers:
                 balancer.close()
