@@ -11,6 +11,7 @@ import time
 import msgspec
 
 from bench.peers import jars
+from coordinator import program
 from coordinator.cli.output import printing
 from tiercast.common import clock
 
@@ -38,6 +39,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """The median time of an fsync of 4 KiB in the run's directory, on the idle machine."""
     day: str = ""
     """The date of the run in UTC."""
+    tiercast: str = ""
+    """The version of Tiercast that was measured."""
     versions: dict[str, str]
     """The versions of the installed third-party programs that the benchmarks use, such as etcd."""
 
@@ -53,6 +56,7 @@ def described(directory: pathlib.Path | None) -> Machine:
         python=platform.python_version(),
         fsync_ms=round(_fsync_ms(directory), 3),
         day=printing.format_time(clock.SystemClock().wall())[:10],
+        tiercast=program.VERSION,
         versions=versions | ({"zookeeper": result} if (result := jars.version()) else {}),
     )
 
@@ -89,7 +93,8 @@ def _version(words: str) -> str:
 def words(where: Machine) -> str:
     """Describe the machine's hardware, kernel and Python version in one line."""
     day = f"{where.day}: " if where.day else ""
+    version = f"Tiercast {where.tiercast}, " if where.tiercast else ""
     return (
-        f"{day}{where.machine}, {where.cores} cores, {where.memory_bytes / 2**30:.0f} GiB, Linux {where.kernel}, "
-        f"Python {where.python}, fsync of 4 KiB {where.fsync_ms:.2f} ms"
+        f"{day}{version}{where.machine}, {where.cores} cores, {where.memory_bytes / 2**30:.0f} GiB, "
+        f"Linux {where.kernel}, Python {where.python}, fsync of 4 KiB {where.fsync_ms:.2f} ms"
     )

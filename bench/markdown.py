@@ -37,7 +37,10 @@ def page(result: saved.Saved, name: str, lacks: Mapping[str, str]) -> str:
 
 def _head(result: saved.Saved) -> Sequence[str]:
     lines = ["Made by `bench report --markdown` of the files beside it; [how to read it](../../../docs/bench.md)."]
-    if len({(one.machine, one.day, one.python, *one.versions.values()) for _, one in result.machines}) > 1:
+    if (
+        len({(one.machine, one.tiercast, one.day, one.python, *one.versions.values()) for _, one in result.machines})
+        > 1
+    ):
         rows = ((name, machine.words(one), "; ".join(one.versions.values())) for name, one in result.machines)
         lines.append(table(("File", "Machine", "Installed programs"), rows))
     elif result.where is not None:

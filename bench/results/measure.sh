@@ -1,13 +1,15 @@
 #!/bin/bash
-# Regenerates a folder of results, unattended. Run it on a machine that has nothing else to do.
+# Adds one run of each named section to a folder of results, unattended. Run it on a machine that has nothing else to do.
+# Each section keeps its last three runs, and the pages give their median and range.
 #   bench/results/measure.sh two-cores               all sections
+#   bench/results/measure.sh two-cores readme        the figures of README.md
 #   bench/results/measure.sh two-cores headline      the figures of README.md and docs/bench.md
-#   bench/results/measure.sh two-cores herd idle     only these sections; the other files stay
+#   bench/results/measure.sh two-cores lines lines   two runs of this section; the other files stay
 #   bench/results/measure.sh two-cores pages         measures nothing, and only renders the saved results again
 #   bench/results/measure.sh /tmp/try quick [...]    the same at tiny sizes, to test the script
 #   MINUTES=90 bench/results/measure.sh ...          for a slower machine; sections that would end later are skipped
 #   PROGRAM=/opt/tiercast/bin/tiercast bench/results/measure.sh ...   measures another installation than the checkout's archive
-# A section that fails leaves a log and keeps its previous result. The other sections still run.
+# A section that fails leaves a log and keeps its previous runs. The other sections still run.
 set -u -o pipefail
 folder=${1:?specify a folder, as in: $0 two-cores}
 shift
@@ -22,42 +24,52 @@ failed=0
 
 if [ "${1:-}" = quick ]; then
   shift
-  tree="--servers 40 --sites 4" small=4KiB middle=8KiB large=16KiB revisions="2 2 2 2" many=80
+  tree="--servers 40 --sites 4" small=4KiB middle=8KiB large=16KiB revisions="2 2 2 2 2" many=80
   growth="--servers 10,20,40 --sites 1,2,4 --document-sizes 1KiB,4KiB,16KiB --at-servers 20 --at-sites 2 --revisions 1"
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
-  convergence="--revisions 1" kv="--seconds 0.2 --events 50 --watchers 50 --changes 2 --failovers 0" store="--rounds 1 --seconds 0.1"
+  convergence="--revisions 1" kv="--seconds 0.2 --failovers 0" store="--rounds 1 --seconds 0.1"
   kv_python="--seconds 0.2 --members 1" kv_keys=1000 outbox="--entries 200"
+  kv_import=100 renders=2 starts=1 watchers="--events 50 --watchers 50 --changes 2" applications="--changes 1 --branches 2"
   chain="--sites 3 --sites 5 --changes 1" branches="--branches 2 --changes 1 --idle-seconds 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
 else
-  tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="30 10 3 8" many=10000
+  tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="30 10 3 8 20" many=10000
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 7 --failovers 3" store="--rounds 1 --seconds 1"
   kv_python="--seconds 2" kv_keys=300000 outbox="--entries 10000"
+  kv_import=20000 renders=100 starts=40 watchers= applications="--changes 8"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
-  lines="--servers 100 --sites 10 --revisions 9 --line 80ms --line 80ms,256kbit --line 600ms,256kbit --line 600ms,256kbit,1%"
+  lines="--servers 100 --sites 10 --revisions 9 --only change --only reconnect"
+  lines+=" --line 80ms --line 80ms,256kbit --line 600ms,256kbit --line 600ms,256kbit,1%"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
 fi
-read -r of_small of_middle of_large of_ours <<< "$revisions"
+read -r of_small of_middle of_large of_ours of_full <<< "$revisions"
 
 sections=()
 declare -A arguments
 section() {  # NAME ARGUMENTS...: `tiercast bench ARGUMENTS` produces NAME.jsonl
   sections+=("$1"); arguments[$1]=${*:2}
 }
-section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
-section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
-section full-1KiB         propagation $tree --document-size $small --revisions $of_small --mode full --tls --peers etcd,nats --rounds 2
+section full-1KiB         propagation $tree --document-size $small --revisions $of_full --mode full --tls --peers etcd,nats --rounds 1
+section lines             lines $lines --peers etcd,nats
+section kv-python         kv --python $kv_python
+section branches          chain $branches
+readme=("${sections[@]}")
+section kv                kv $kv --system etcd-api --system etcd --events 1 --watchers 0
+section kv-restart        kv --restart $kv_keys
+section kv-import         kv --import $kv_import
+section kv-render         kv --render --changes $renders
+section startup           startup "$program" --runs $starts
 section chain             chain $chain
 section footprint         footprint
-section kv                kv $kv
-section kv-python         kv --python $kv_python
-section kv-restart        kv --restart $kv_keys
-section outbox-send       outbox --part send --branches 1 $outbox
-section lines             lines $lines --peers etcd,nats
-section branches          chain $branches
+section lines-idle        lines --only idle --line 80ms
+section outbox-send       outbox --part send --branches 1 --system tiercast --system nats $outbox
+section applications      applications $applications
 headline=("${sections[@]}")
+section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
+section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
+section kv-https          kv $kv --system https $watchers
 section propagation-64KiB propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all --also-tls
 section propagation-1MiB  propagation $tree --document-size $large --change both --revisions $of_large --mode lean --peers all \
   --also-tls --rounds 1
@@ -78,26 +90,29 @@ wanted=()
 for name in "$@"; do
   if [ "$name" = headline ]; then
     wanted+=("${headline[@]}")
+  elif [ "$name" = readme ]; then
+    wanted+=("${readme[@]}")
   elif [ -n "${arguments[$name]:-}" ]; then
     wanted+=("$name")
   elif [ "$name" != pages ]; then
-    echo "unknown section $name; choose from: headline pages ${sections[*]}" >&2; exit 64
+    echo "unknown section $name; choose from: readme headline pages ${sections[*]}" >&2; exit 64
   fi
 done
 mkdir -p "$into" || exit 1
 
 for name in "${wanted[@]}"; do
   began=$SECONDS room=$((last - SECONDS)) longest=360
-  case $name in branches|lines|kv) longest=1800 ;; esac
+  case $name in branches|lines|kv|kv-*) longest=1800 ;; esac
   rm -f "$into/$name.log" "$into/$name.partial"
   if [ $room -lt 45 ]; then
     echo "== $name: skipped after $SECONDS s"; failed=$((failed + 1)); continue
   fi
   echo "== $name: bench ${arguments[$name]}"
   if timeout $((room < longest ? room : longest)) "${bench[@]}" ${arguments[$name]} -o json \
-    > "$into/$name.partial" 2> "$into/$name.log" < /dev/null; then
-    mv "$into/$name.partial" "$into/$name.jsonl"; rm -f "$into/$name.log"
-    echo "   $((SECONDS - began)) s"
+    > "$into/$name.partial" 2> "$into/$name.log" < /dev/null &&
+    added=$(.venv/bin/python -m bench.runs "$into/$name.jsonl" "$into/$name.partial" 2>> "$into/$name.log"); then
+    rm -f "$into/$name.log" "$into/$name.partial"
+    echo "   $((SECONDS - began)) s; $added"
   else
     echo "   failed with $? after $((SECONDS - began)) s: see $into/$name.log"; failed=$((failed + 1))
   fi

@@ -1,13 +1,15 @@
 """The headline figures of the manual are rendered from saved results."""
 
+import os
 import pathlib
 import re
 import shutil
+import subprocess
 
 import click.testing
 import msgspec
 
-from bench import headline, machine, measures, report, saved
+from bench import headline, headline_tables, machine, measures, report, runs, saved
 from bench.kv import python_client
 from bench.propagation.report import results
 
@@ -31,6 +33,8 @@ CHAIN = (
 BRANCHES = (
     ("Tiercast, 100 branches", "all_ms", 4000),
     ("Tiercast, 100 branches", "all_cpu_us", 6e6),
+    *((f"{system}, 100 branches", "idle_branch_memory_bytes", 2**20) for system in ("Tiercast", "Salt")),
+    *((f"{system}, 100 branches", "idle_office_cpu_us", 9000) for system in ("Tiercast", "Salt")),
     ("Salt, 100 branches", "all_ms", 50_000),
     ("Salt, 100 branches", "all_cpu_us", 24e6),
 )
@@ -40,9 +44,10 @@ KV = (
     ("tiercast etcd listener, gets of 100 bytes, 64 clients", "server_cpu_us_per_get", 60),
     ("etcd, gets of 100 bytes, 64 clients", "server_cpu_us_per_get", 80),
     ("etcd, 3 members, leader frozen", "writes_stopped_s", 1.21),
+    ("tiercast Python client, 3 members, leader frozen", "writes_stopped_s", 2.42),
 )
 LINES = tuple(
-    (f"{system}, TLS, verified and stored, 100 agents; {line}", "converged_ms", value)
+    (f"{system}, TLS, verified and stored, 100 agents, 10 sites; {line}", "converged_ms", value)
     for system, line, value in (
         ("tiercast", "600 ms, 256 kbit/s, 1% loss", 1644),
         ("tiercast", "600 ms, 256 kbit/s", 642),
@@ -68,25 +73,39 @@ def save_chain(folder, foreign=0.0, file="chain", figures=CHAIN):
     (folder / f"{file}.jsonl").write_text("\n".join(lines))
 
 
-def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
-    peers = {(name, "plain"): 20.0 for name in headline.PEERS}
+def save_every_section(tmp_path):
+    peers = {(name, "plain"): 20.0 for name in headline_tables.TRANSPORT_PEERS}
     ours = {("tiercast", "tls"): 58.0, ("tiercast", "plain"): 44.0}
-    save(tmp_path, headline.PRODUCT, peers | ours | {("nats", "tls"): 30.0})
-    save(tmp_path, headline.MINIMAL, ours | {(headline.TREE, "plain"): 40.0})
-    save(tmp_path, headline.FULL, FULL)
-    shutil.copy(ROOT / "bench/results/two-cores/footprint.jsonl", tmp_path)
+    save(tmp_path, headline_tables.PRODUCT, peers | ours | {("nats", "tls"): 30.0})
+    save(tmp_path, headline_tables.MINIMAL, ours | {(headline_tables.TREE, "plain"): 40.0})
+    save(tmp_path, headline_tables.FULL, FULL)
+    for name in ("footprint", "lines-idle"):
+        shutil.copy(ROOT / f"bench/results/two-cores/{name}.jsonl", tmp_path)
+    for file, *figure in (
+        ("kv-import", "kv import, 20,000 keys", "import_s", 2.5),
+        ("kv-render", "kv render, put to reload", "reload_p50_ms", 9.0),
+        ("startup", "kv get", "elapsed_ms", 150),
+        ("applications", "10 programs, ratio", "change_cpu_ratio", 1.1),
+    ):
+        save_chain(tmp_path, file=file, figures=[figure])
     save_chain(tmp_path)
-    save_chain(tmp_path, file=headline.BRANCHES, figures=BRANCHES)
+    save_chain(tmp_path, file=headline_tables.BRANCHES, figures=BRANCHES)
     save_chain(tmp_path, file="kv", figures=KV)
     save_chain(tmp_path, file="kv-restart", figures=RESTARTS)
     save_chain(tmp_path, file="lines", figures=LINES)
     sends = (
         ("nats, 1 x 9", "branch_cpu_us_per_entry", 400),
-        ("tiercast against nats, 1 x 9", "branch_cpu_ratio", 1.5),
+        ("tiercast, 1 x 9", "branch_cpu_us_per_entry", 600),
     )
     save_chain(tmp_path, file="outbox-send", figures=sends)
     clients = python_client.to_figures("get", 3, {"tiercast": 0.0005, "etcd3": 0.002}, 0.0)
+    for row in ("put", "get", "watch", "lock"):
+        clients += python_client.to_figures(row, 1, {"tiercast": 0.001, python_client.FASTEST: 0.002}, 0.0)
     (tmp_path / "kv-python.jsonl").write_text("\n".join(map(measures.line, clients)))
+
+
+def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
+    save_every_section(tmp_path)
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     pages.append(shutil.copy(ROOT / "bench/README.md", tmp_path / "guide.md"))
     assert headline.update(tmp_path, pages) == []
@@ -98,22 +117,107 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| A change to 100 servers over 80 ms | 150 ms | etcd: 200 ms | 0.75 |" in readme
     assert "| A change to 100 servers over 80 ms | 150 ms | NATS: 100 ms | 1.50 |" in readme
     assert re.findall(r">([\d.]+)</text>", (tmp_path / headline.CHART).read_text()) == re.findall(
-        r"(?m)\| ([\d.]+) \|$", readme
+        r"(?m)\| ([\d.]+) \| unknown \| 1 \|$", readme
     )
-    assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
-    assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
+    assert "| The product's agents, mutual TLS | 58 ms | 2.90 |" in manual
+    assert "| Minimal agents, no TLS | 44 ms | 1.10 |" in manual
     assert "| NATS | 518 ms | 1.50 |" in manual
-    assert "| NATS, mutual TLS | 30 ms | 1.5 |" in manual
-    assert "| At the branch | - | 400 µs | 1.50 |" in manual
-    assert "| Get | 3 | 0.50 ms | 2.00 ms (0.25) | - |" in manual
+    assert "| NATS, mutual TLS | 30 ms | 1.50 |" in manual
+    assert "| At the branch | 600 µs | 400 µs | 1.50 |" in manual
+    assert "| Get | 3 | 0.50 ms | 2.00 ms | 0.25 | - | - |" in manual
     assert "| CPU time per put, one member, one client | 557 µs | - | - |" in manual
     assert "| CPU time per get, one member, 64 clients | 60 µs | 80 µs | 0.75 |" in manual
-    assert "| Write outage after the leader is frozen | - | 1.2 s |" in manual
+    assert "| Write outage of the default Python client, leader frozen | 2.4 s | 1.2 s | 2.00 |" in manual
     assert "| Until the first put | 3.0 s | 2.0 s | 1.50 |" in manual
     assert "| 600 ms, 256 kbit/s | 642 ms | - | 973 ms | - |" in manual
-    assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in manual
+    assert "| Branch server at another site: CPU time | 20 ms | 30 ms | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
-    assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
+    assert "| kv render | 9.0 ms |" in manual
+    assert "| kv import, 20,000 keys | 2.5 s |" in manual
+    assert all(f"<!-- figures: {name} -->" in manual for name in headline_tables.TABLES)
+
+
+def encode_run(ours_s, etcd_s, version="0.9.0", etcd="3.6.5", foreign=0.0):
+    where = machine.Machine(
+        machine="CPU", cores=2, memory_bytes=1, kernel="6", python="3.13", fsync_ms=1, day="2027-01-01",
+        tiercast=version, versions={"etcd": f"etcd Version: {etcd}"},
+    )  # fmt: skip
+    figures = [
+        measures.Measure(bench="kv", case=f"{system}, restart", figure="first_get_s", value=value, foreign=foreign)
+        for system, value in (("tiercast", ours_s), ("etcd", etcd_s))
+    ]
+    return b"".join(msgspec.json.encode(line) + b"\n" for line in (where, *figures))
+
+
+def add_run(folder, *times_s, **setup):
+    """Add a run, and return the message, the problems and the rendered page."""
+    (folder / "new").write_bytes(encode_run(*times_s, **setup))
+    message = runs.add(folder / "kv-restart.jsonl", folder / "new")
+    (page := folder / "page.md").write_text("<!-- figures: kv-restart -->\nold\n<!-- end of figures -->\n")
+    return message, headline.update(folder, [page]), page.read_text()
+
+
+def test_a_figure_is_the_median_of_the_last_three_runs_with_their_range(tmp_path):
+    _, _, text = add_run(tmp_path, 50, 1)
+    assert "| 50.0 s | 1.0 s | 50.00 |" in text
+    assert "One run of version 0.9.0, 2027-01-01: CPU, 2 cores, Python 3.13, etcd 3.6.5." in text
+    add_run(tmp_path, 2, 4)
+    add_run(tmp_path, 9, 3)
+    message, problems, text = add_run(tmp_path, 3, 2)
+    assert (message, problems) == ("kv-restart.jsonl has 3 of 3 runs", [])
+    # The ratio is the median of the runs' ratios, not the ratio of the medians.
+    assert "| 3.0 s (2.0\u20139.0) | 3.0 s (2.0\u20134.0) | 1.50 (0.50\u20133.00) |" in text
+    assert "Median and range of 3 runs of version 0.9.0" in text
+
+
+def test_runs_of_different_versions_are_never_combined(tmp_path):
+    add_run(tmp_path, 1, 1, version="0.8.0")
+    for setup in ({}, {"etcd": "3.7.0"}):
+        message, _, text = add_run(tmp_path, 2, 1, **setup)
+        assert message == "kv-restart.jsonl has 1 of 3 runs; dropped 1 run of another setup"
+        assert "One run of version 0.9.0" in text
+
+
+def test_a_loaded_run_is_not_counted_and_is_the_first_to_be_replaced(tmp_path):
+    add_run(tmp_path, 1, 1)
+    message, problems, text = add_run(tmp_path, 90, 1, foreign=0.5)
+    assert "loaded during 2 figures" in message
+    assert problems[0].startswith("omitted run 2 of kv-restart.jsonl")
+    assert "One run of" in text
+    add_run(tmp_path, 2, 1)
+    _, problems, text = add_run(tmp_path, 3, 1)
+    assert not problems
+    assert "| 2.0 s (1.0\u20133.0) |" in text
+
+
+def test_a_figure_that_some_runs_lack_says_how_many_runs_it_has():
+    def figure(value):
+        return runs.Figure(value, "{:.0f} ms".format)
+
+    assert runs.combine([[("a", figure(1), None)], [("a", figure(1), figure(5))]]) == [["a", "1 ms", "5 ms in 1 run"]]
+
+
+def test_the_script_adds_a_run_each_time_that_a_section_is_named_and_keeps_them_after_a_failure(tmp_path):
+    (tmp_path / "run").write_bytes(encode_run(2, 1))
+    program = tmp_path / "tiercast"
+    program.write_text(f'#!/bin/sh\n[ "$2" = report ] || cat {tmp_path}/run\n')
+    program.chmod(0o755)
+
+    def measure(*sections):
+        words = [ROOT / "bench/results/measure.sh", tmp_path, *sections]
+        code = subprocess.run(words, env=os.environ | {"PROGRAM": str(program)}, check=False).returncode
+        return code, len(runs.read(tmp_path / "kv-restart.jsonl"))
+
+    assert measure("kv-restart", "kv-restart") == (0, 2)
+    (tmp_path / "run").unlink()
+    assert measure("kv-restart") == (1, 2)
+
+
+def test_the_pages_show_the_saved_results(tmp_path):
+    for name in ("README.md", "docs/bench.md", "bench/README.md"):
+        page = pathlib.Path(shutil.copy(ROOT / name, tmp_path))
+        headline.update(ROOT / "bench/results/two-cores", [page])
+        assert page.read_text() == (ROOT / name).read_text(), "run `bench/results/measure.sh two-cores pages`"
 
 
 def test_a_report_of_several_machines_names_the_machine_of_each_file(tmp_path):
@@ -138,7 +242,7 @@ def test_a_minority_of_loaded_samples_is_omitted_and_reported(tmp_path):
 
     problems, text = render((9000, 0.5), (2000, 0.0), (4000, 0.0))
     assert not problems
-    assert "3.0 s (2.0 s to 4.0 s)" in text
+    assert "| - | 3.0 s | - |" in text
     assert "omits 1 sample of Salt" in text
     problems, text = render((9000, 0.5), (2000, 0.0))
     assert "loaded machine" in problems[0]
@@ -151,10 +255,10 @@ def test_the_headline_is_not_rendered_without_a_peer_that_has_the_same_guarantee
     without_guarantees = [(case.replace(" TLS, verified and stored,", ""), *rest) for case, *rest in LINES]
     for full, lines, cause in (
         ({("tiercast", "tls"): 7.0, ("etcd", "tls"): 7.0, ("nats", "plain"): 7.0}, LINES, "no figures for nats"),
-        (FULL, LINES[:-1], "no figure for nats at 80 ms"),
+        (FULL, LINES[:-1], "no figure for nats in the row `A change to 100 servers over 80 ms`"),
         (FULL, without_guarantees, "no figures for tiercast with TLS"),
     ):
-        save(tmp_path, headline.FULL, full)
+        save(tmp_path, headline_tables.FULL, full)
         save_chain(tmp_path, file="lines", figures=lines)
         (problem,) = headline.update(tmp_path, [page])
         assert cause in problem
@@ -167,7 +271,7 @@ def test_figures_that_are_missing_or_from_a_loaded_machine_leave_the_page_unchan
     save_chain(tmp_path, foreign=0.5)
     page = tmp_path / "page.md"
     page.write_text(text)
-    save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0}, foreign=0.5)
+    save(tmp_path, headline_tables.FULL, {("tiercast", "tls"): 777.0}, foreign=0.5)
     loaded, missing, chain = headline.update(tmp_path, [page])
     assert "loaded machine" in loaded
     assert "loaded machine" in chain
