@@ -154,6 +154,17 @@ def test_a_server_that_falls_back_does_not_wait_for_many_others(before, wait_s):
     assert table.deadline == wait_s
 
 
+def test_acks_that_trickle_in_need_few_reports_and_the_last_one_does_not_wait():
+    table, ready, sent_at = table_of(100, shared_with({})), shared_with({}), []
+    table.flush(0.0, answered=True)
+    for number, server in enumerate(table.rows):
+        now, awaited = number / 100, 100 - number
+        table.record_group(ready, {server: messages.SplitAck(ready, own(2))}, now, awaited)
+        sent_at += [now for _ in table.flush(now, answered=awaited == 1)]
+    assert len(sent_at) <= 7
+    assert sent_at[-1] == now
+
+
 def test_a_server_that_falls_back_is_reported_before_the_ready_ones():
     table, applied = table_of(1, shared_with({})), shared_with({"level": LEVEL.APPLIED})
     table.record_group(applied, {"other": messages.SplitAck(applied, own(2))}, 0.0)
