@@ -21,6 +21,7 @@ import msgspec
 from bench import measures, showing
 from bench.lines import model
 from bench.propagation import cpu_load, programs, roster, running_system, tiercast_system, workload
+from bench.propagation import run as propagation_run
 from bench.propagation.report import results
 from coordinator.config import site_heartbeat
 from coordinator.propagation.parent import metered_sites
@@ -146,7 +147,8 @@ async def _started(
             await running.use(model.Line(round_trip_s))
             await system.start(order, running.stand)
             await running.stand.settle()
-            await running.publish()  # the base of the deltas
+            for _ in range(propagation_run.FULL_WARM_UP):
+                await running.publish()
             yield running
         finally:
             await asyncio.shield(running.stand.end())

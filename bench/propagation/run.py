@@ -13,11 +13,15 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 
 import msgspec
 
-from bench.propagation import cpu_load, programs, running_system, tiercast_system, workload
+from bench.propagation import cpu_load, programs, roster, running_system, tiercast_system, workload
 from bench.propagation.report import results
 from tiercast import errors
 
 WARM_UP = 2
+FULL_WARM_UP = 6
+"""The discarded revisions if the agents store them. Until a new cache holds its usual documents, its file grows, which
+costs a rename and two syncs.
+"""
 PAUSE_S = 0.1  # between revisions, so that late work of one does not count for the next
 ROUNDS = 2
 _HINT = 200  # length of the quoted error of another system
@@ -42,6 +46,10 @@ class RunParameters(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def rounds(self) -> int:
         return min(self.rounds_most, self.revisions)
+
+    @property
+    def warm_up(self) -> int:
+        return FULL_WARM_UP if self.mode == roster.FULL else WARM_UP
 
     def counted(self, turn: int) -> int:
         """Return how many revisions are measured in the round with index `turn`, not counting the warm-up."""
@@ -109,7 +117,8 @@ def _series(parameters: RunParameters, root: pathlib.Path) -> Series:
     for change in parameters.changes:
         endless = workload.bodies(shape, change)
         documents[change] = [
-            workload.write(endless, WARM_UP + parameters.counted(turn), root) for turn in range(parameters.rounds)
+            workload.write(endless, parameters.warm_up + parameters.counted(turn), root)
+            for turn in range(parameters.rounds)
         ]
     return documents
 
@@ -156,8 +165,8 @@ async def _measure_revisions(
     for number, published in enumerate(documents):
         report(f"round {turn + 1} of {parameters.rounds}: {name}, {change}, revision {number + 1} of {len(documents)}")
         measured = await testbed.measure(published, parameters.agents)
-        if number >= WARM_UP:
-            result.append((number - WARM_UP + 1, measured))
+        if number >= parameters.warm_up:
+            result.append((number - parameters.warm_up + 1, measured))
         await asyncio.sleep(PAUSE_S)
     foreign = watch.foreign(testbed)
     for revision, measured in result:
