@@ -1,6 +1,7 @@
 """Selects the figures of the manual's tables from one run of a benchmark. `headline` combines the runs."""
 
 import collections
+import functools
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -243,19 +244,22 @@ def _kv_restart(run: saved.Saved) -> Table:
     return table
 
 
-def _client_time(run: saved.Saved, client: str, members: int, row: str) -> Figure | None:
-    return _find(run, python_client.describe_case(client, members), f"{row}_p50_ms", _FINE_MS)
+def _client_time(run: saved.Saved, client: str, members: int, row: str, store: str = "") -> Figure | None:
+    return _find(run, python_client.describe_case(client, members) + store, f"{row}_p50_ms", _FINE_MS)
 
 
-def _python_clients(run: saved.Saved) -> Table:
-    head = "Median time", "Members", "Tiercast", "`etcd3` or `aetcd`", "Ratio", f"`{python_client.FASTEST}`", "Ratio"
-    table: list[Sequence[Cell]] = [head]
+def _python_clients(run: saved.Saved, store: str = "") -> Table:
+    """Return the table for the store that the end of a case names. The built-in store has no such ending."""
+    rows = []
     for members, (name, row) in itertools.product((1, 3), python_client.ROWS.items()):
         clients = python_client.OURS, row.peers[0], python_client.FASTEST
-        ours, usual, fastest = (_client_time(run, client, members, name) for client in clients)
+        ours, usual, fastest = (_client_time(run, client, members, name, store) for client in clients)
         if ours is not None:
-            table.append((row.title, str(members), ours, usual, _ratio(ours, usual), fastest, _ratio(ours, fastest)))
-    return table
+            rows.append((row.title, str(members), ours, usual, _ratio(ours, usual), fastest, _ratio(ours, fastest)))
+    if not rows:
+        raise UnusableError(f"there are no figures for the Python client{store}")
+    peers = "`etcd3`" if store else "`etcd3` or `aetcd`", "Ratio", f"`{python_client.FASTEST}`", "Ratio"
+    return [("Median time", "Members", "Tiercast", *peers), *rows]
 
 
 def _outbox_send(run: saved.Saved) -> Table:
@@ -291,6 +295,7 @@ TABLES: Mapping[str, Source] = {
     "kv-restart": Source("kv-restart", _kv_restart, ("etcd",)),
     "kv-import": Source("kv-import", _list_figure(("Import", "Time"), "import_s", _S)),
     "kv-python": Source("kv-python", _python_clients, ("etcd",)),
+    "kv-python-etcd": Source("kv-python", functools.partial(_python_clients, store=", store in etcd"), ("etcd",)),
     "kv-render": Source(
         "kv-render",
         _list_figure(("Watcher", "From a put to the reload"), "reload_p50_ms", _with_unit("ms", 1), "(.*), put to .*"),

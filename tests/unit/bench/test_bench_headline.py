@@ -101,6 +101,8 @@ def save_every_section(tmp_path):
     clients = python_client.to_figures("get", 3, {"tiercast": 0.0005, "etcd3": 0.002}, 0.0)
     for row in ("put", "get", "watch", "lock"):
         clients += python_client.to_figures(row, 1, {"tiercast": 0.001, python_client.FASTEST: 0.002}, 0.0)
+    in_etcd = python_client.to_figures("get", 3, {"tiercast": 0.004, "etcd3": 0.002}, 0.0)
+    clients += [msgspec.structs.replace(one, case=f"{one.case}, store in etcd") for one in in_etcd]
     (tmp_path / "kv-python.jsonl").write_text("\n".join(map(measures.line, clients)))
 
 
@@ -132,6 +134,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| 600 ms, 256 kbit/s | 642 ms | - | 973 ms | - |" in manual
     assert "| Branch server at another site: CPU time | 20 ms | 30 ms | - |" in manual
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
+    assert "| Get | 3 | 4.00 ms | 2.00 ms | 2.00 | - | - |" in manual
     assert "| kv render | 9.0 ms |" in manual
     assert "| kv import, 20,000 keys | 2.5 s |" in manual
     assert all(f"<!-- figures: {name} -->" in manual for name in headline_tables.TABLES)
