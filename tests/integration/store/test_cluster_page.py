@@ -7,11 +7,14 @@ import json
 import re
 import shlex
 import shutil
+import subprocess
 
 import pytest
 
 from bench.demo import addresses, cluster
-from tests.support import conditions, steady_client, store_network, store_page
+from coordinator import program
+from tests.released import releases
+from tests.support import conditions, release_builds, steady_client, store_network, store_page
 
 pytestmark = [
     pytest.mark.story,
@@ -84,9 +87,20 @@ class Machines:
         return steady_client.running(self.world, SPARE, WITHIN_S)
 
     def type_block(self, holding):
-        blocks = (store_page.PAGES / "run-a-cluster.md").read_text().split("```")[1::2]
-        (block,) = [one for one in blocks if holding in one]
-        return [self.type(line) for line in block.strip("\n").splitlines()]
+        return [self.type(line) for line in _block(holding)]
+
+    def install(self, machine, archive):
+        prefix = self.world.root / f"{machine}.opt"
+        command = [release_builds.PYTHON, archive, "--prefix", prefix, "--dir", self.world.directory(machine)]
+        ran = subprocess.run([*self.world.inside[machine], *command], check=False, capture_output=True, text=True)
+        assert ran.returncode == 0, ran
+        self.launchers[machine] = prefix / "bin" / "tiercast"
+
+
+def _block(holding):
+    blocks = (store_page.PAGES / "run-a-cluster.md").read_text().split("```")[1::2]
+    (block,) = [one for one in blocks if holding in one]
+    return block.strip("\n").splitlines()
 
 
 @contextlib.contextmanager
@@ -115,10 +129,26 @@ def machines():
 
 def test_the_cluster_shrinks_and_grows_again_without_disturbing_a_client(machines):
     with machines.with_client():
-        machines.type_block("# shrink")
+        (shrunk,) = machines.type_block("# shrink")
+        assert "(1/1 server ready)" in shrunk.out
         machines.wait_for("converged: 1/1", "status")
         machines.type("tiercast apply --add-coordinators c2=10.1.0.12,c3=10.1.0.13")
     machines.wait_for("converged: 3/3", "status")
+
+
+def test_a_member_whose_store_is_deleted_is_reported_and_rebuilt(machines):
+    def has_caught_up():
+        shown = [machines.type(f"{name}$ tiercast store status").out for name in MEMBERS]
+        return not re.search("alarm|outdated disk", "".join(shown))
+
+    with machines.with_client():
+        shutil.rmtree(machines.world.directory("c3") / "store")
+        machines.wait_for("tiercast store rejoin", "status")
+        machines.type("c3$ tiercast server stop")
+        machines.type_block("store rejoin")
+        machines.start("c3")
+        machines.wait_for("converged: 3/3", "status")
+    conditions.until(has_caught_up, "c3 has caught up", WITHIN_S)
 
 
 def test_a_renewed_token_expires_later(machines):
@@ -171,7 +201,7 @@ def test_the_cluster_returns_to_three_members_after_the_loss_of_two(machines):
     machines.wait_for("today", "kv", "get", "app/colour")
     with machines.with_client():
         removed, *_ = machines.type_block("--strand")
-        assert "will catch up" not in removed.stderr
+        assert not re.search("will catch up|waits for", removed.stderr), removed
         machines.type_block("# grow")
 
     machines.wait_for("converged: 3/3", "status")
@@ -191,3 +221,57 @@ def test_a_superseding_restore_stops_the_working_coordinators(machines):
         at = ("--server", f"https://{machines.network.hosts[name]}:8443")
         if machines.run(SPARE, "kv", "put", "late", name, *at).code == 0:  # the web role has turned to the new server
             assert machines.must(SPARE, "kv", "get", "late", "--server", f"https://{address}:8443").out.strip() == name
+
+
+@pytest.fixture(scope="module")
+def archives(tmp_path_factory):
+    """The archives of the previous release and of the checkout."""
+    if not release_builds.has_wheels():
+        pytest.skip("needs `python -m tests.support.release_builds`")
+    builder = release_builds.Builder(tmp_path_factory.mktemp("release"))
+    return release_builds.released(releases.V0_8), builder.build(program.VERSION)
+
+
+def _form_from_archive(machines, archive):
+    for name in MEMBERS:
+        machines.install(name, archive)
+    machines.type("c1$ tiercast server init --name c1 --address 10.1.0.11 --now")
+    machines.wait_for("converged: 1/1", "status")
+    machines.type_block("# grow")
+    machines.wait_for("converged: 3/3", "status")
+
+
+def _versions(machines):
+    return {server["program"] for server in json.loads(machines.must(SPARE, "servers", "-o", "json").out)}
+
+
+def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
+    old, new = archives
+    with empty_machines() as machines:
+        _form_from_archive(machines, old)
+        machines.meanings = {new.name: f"{new} --stage-time 1s"}
+        with machines.with_client() as client:
+            machines.type_block("tiercast upgrade tiercast-")
+            assert _versions(machines) == {program.VERSION}
+            machines.must(SPARE, "apply", "--remove-coordinators", "c2,c3", "--dry-run")
+            (checked,) = machines.type_block("check-downgrade")
+            assert "tiercast upgrade rollback" in checked.out + checked.stderr
+            machines.type_block("tiercast upgrade rollback")
+            assert _versions(machines) == {releases.V0_8.version}
+        print(f"the longest pause was {client.pause_s:.1f} s")
+
+
+def test_a_cluster_that_was_never_upgraded_is_downgraded_by_hand(archives):
+    old, new = archives
+    stop, install, start = _block("systemctl start tiercast")
+    assert (install.split()[1:3], start) == (["python3", old.name], "c3$ systemctl start tiercast")
+    with empty_machines() as machines:
+        _form_from_archive(machines, new)
+        with machines.with_client():
+            machines.type_block("check-downgrade")
+            for name in MEMBERS:
+                machines.type(stop.replace("c3", name))
+                machines.install(name, old)
+                machines.start(name)
+                machines.wait_for("converged: 3/3", "status")
+        assert _versions(machines) == {releases.V0_8.version}
