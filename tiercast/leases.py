@@ -242,11 +242,7 @@ def exists(api: transport.Transport, key: str, revision: int) -> bool:
     """Return whether `key` still exists with the creation revision `revision`. A key that was deleted and created
     again does not count.
     """
-    return runtimes.run(_exists(api, key, revision))
-
-
-async def _exists(api: transport.Transport, key: str, revision: int) -> bool:
-    page = (await api.send(key_requests.get("keys", {"key": key, "keys_only": True}))).as_(kv.Ranged)
+    page = runtimes.run(api.send(key_requests.get("keys", {"key": key, "keys_only": True}))).as_(kv.Ranged)
     return any(item.create_revision == revision for item in page.items)
 
 
@@ -344,11 +340,13 @@ class Lock:
         try:
             if (self._lease is None or not self._lease.alive) and not await self._join(api):
                 return False
-            queued, revision = await key_requests.read_queue(api.send, self._name, self.revision)
+            up_to_own, revision = await key_requests.read_queue(api.send, self._name, self.revision + 1)
+            queued = [item for item in up_to_own if item.create_revision < self.revision]
             self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
             wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
             if key_requests.is_turn(self._name, queued, self._limit):
-                if await _exists(api, self.key, self.revision):
+                own = (self.revision, self._lease and self._lease.id)
+                if any((item.create_revision, item.lease) == own for item in up_to_own):
                     return self._lease is not None and self._lease.alive
                 await self.leave(api.runtime)
             elif self._limit > 1:

@@ -279,7 +279,7 @@ def authenticate_locally(replica: port.Replicated, text: str, wall: float, certi
 
     Without a `text`, the token is the one with the id `certified`, for which a client certificate stands.
     """
-    key = _key_of_credentials(text, certified)
+    key = key_of_credentials(text, certified)
     if key is None or (item := replica.local(key)) is None:
         return None
     try:
@@ -290,7 +290,8 @@ def authenticate_locally(replica: port.Replicated, text: str, wall: float, certi
 
 
 @functools.lru_cache(maxsize=256)  # a client sends the same token with thousands of requests per second
-def _key_of_credentials(text: str, certified: str) -> bytes | None:
+def key_of_credentials(text: str, certified: str = "") -> bytes | None:
+    """Return the store key of a token, or None if the token is malformed."""
     identifier = tokens.public_id(text) if text else certified
     return token_key(identifier) if identifier else None
 

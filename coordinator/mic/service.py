@@ -18,6 +18,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import document_pair
+from coordinator.domains import accounts
 from coordinator.host import logs
 from coordinator.mic import dispatch
 from coordinator.mic.backup import export, losses, memberships
@@ -45,6 +46,7 @@ from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
+from coordinator.store import port
 from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base
@@ -58,6 +60,9 @@ SETTLE_POLL_S = 0.1
 ANSWERED_S = 0.1  # sending a response takes about a millisecond
 AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
 _AFTER_WAIT = (kv_types.Watched, kv_types.Turn)
+_V = base.Verb
+_PRESUMING = frozenset({_V.KV_GET, _V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_GRANT, _V.KV_REVOKE})
+"""The operations that change nothing before their first transaction, which can therefore check the token."""
 
 _LOG = logs.Log("mic")
 
@@ -166,6 +171,7 @@ class Mic:
         self._wake = anyio.Event()
         self._drained = anyio.Event()
         self._reception = authentication.Authenticator(ctx)
+        self._presuming = ctx.store if isinstance(ctx.store, port.Presuming) else None
         self.write_keys: Callable[[key_messages.Write], Awaitable[key_messages.Written]] | None = None
         """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
@@ -375,9 +381,9 @@ class Mic:
             admin_endpoints.record_endpoint(ctx, caller)
             return await dispatch.VERBS[base.Verb(verb)](ctx, caller, call.body)
 
-        return await self.run_authorized(call, verb, act, over)
+        return await self.run_authorized(call, verb, act, over, may_presume=True)
 
-    async def run_authorized(
+    async def run_authorized(  # noqa: PLR0913 two of them only spare reads
         self,
         call: base.Call,
         verb: str,
@@ -386,23 +392,27 @@ class Mic:
         certified: str = "",
         *,
         is_ordered: bool = False,
+        may_presume: bool = False,
     ) -> _Answer:
         """Authenticate a request by its token, check the caller's permission for the operation `verb`, and then
         call `act`. A denial is recorded in the audit log.
 
         If the caller presented a client certificate instead of a token, `certified` is the id of the token that the
-        certificate represents. `Authenticator.authenticate` describes `is_ordered`.
+        certificate represents. `Authenticator.authenticate` describes `is_ordered`. `may_presume` says that `act` is
+        the route table's handler for `verb`, which for some operations lets the store check the token along the way.
 
         Raises `TiercastError` if the request is denied or fails.
         """
         arrived = self.ctx.clock.monotonic()
-        caller = context.Caller(
+        caller = anonymous = context.Caller(
             "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived, mode=call.mode
         )
         running_system.REQUESTED_MODE.set(call.mode)
         mutates = False
-        try:
-            route = permissions.route(verb, over)
+
+        async def attempt() -> _Answer:
+            nonlocal caller, mutates
+            caller, route = anonymous, permissions.route(verb, over)
             mutates = route.mutates and not route.frequent
             if permissions.minimum_rank(route) is not None:
                 caller = await self._reception.authenticate(caller, call.token, certified, is_ordered=is_ordered)
@@ -414,10 +424,16 @@ class Mic:
                 current = await self._reception.authenticate(caller, call.token, certified, is_ordered=True)
                 if current.person != caller.person:
                     raise errors.BusyError("your rights changed during the request", hint="try again")
+            return answer
+
+        try:
+            store = self._presuming if may_presume and verb in _PRESUMING else None
+            if store is not None and (key := accounts.key_of_credentials(call.token)):
+                return await store.run_presuming(key, attempt)
+            return await attempt()
         except errors.TiercastError as error:
             await self._reception.audit_refusal(caller, error, mutates=mutates)
             raise
-        return answer
 
     async def _handle_self_authenticated(self, verb: permissions.SignedOperation, data: bytes) -> msgspec.Struct:
         """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited

@@ -8,15 +8,17 @@ Invariants:
 - If the outcome of a write is unknown, the store raises `UnknownOutcomeError` instead of guessing.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Protocol, Self, runtime_checkable
+from typing import Protocol, Self, TypeVar, runtime_checkable
 
 import msgspec
 
 from coordinator import names
 from coordinator.store import commands
 from tiercast import errors
+
+R = TypeVar("R")
 
 
 class KeyValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -231,6 +233,18 @@ class Paging(Protocol):
 
     def note_page(self, revision: int, *, is_first: bool, is_last: bool) -> None:
         """Note that a page has been read. Until the last page, a scan with `after` normally still finds `revision`."""
+        ...
+
+
+@runtime_checkable
+class Presuming(Protocol):
+    """The additional interface of a store for which every read is a request over the network."""
+
+    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+        """Return the result of `act`, for which `get(key)` may return a remembered item. The first scan or transaction
+        of `act` checks that item. If the key has changed, nothing is written, and `act` runs again with the new item.
+        `act` must therefore have no other effect that matters before then.
+        """
         ...
 
 

@@ -43,6 +43,7 @@ class Leader:
                 verb,
                 lambda ctx, caller: handle(ctx, caller, call.body),
                 is_ordered=verb in _ORDERED,
+                may_presume=True,
             )
         if verb != frames.TURN:
             raise errors.NotFoundError(f"a direct connection has no operation {verb!r}", hint="use HTTPS")

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- Every request reads its token and its keys from etcd with a quorum, as on the active coordinator.
+- Every request checks its token and reads its keys in etcd with a quorum, as on the active coordinator.
 - A standby has no term in which to write, so it cannot audit a denial. It leaves such a request to the active
   coordinator, together with the keys that only the active coordinator knows, and does not say why.
 """
@@ -72,6 +72,7 @@ class Standby:
 
     def __init__(self, store: port.Store, clock: effects.Clock) -> None:
         self.store = store
+        self._presuming = store if isinstance(store, port.Presuming) else None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self.ceilings = ceilings.Ceilings()
@@ -89,8 +90,9 @@ class Standby:
 
     async def respond(self, verb: str, call: base.Call) -> msgspec.Struct:
         if verb == base.Verb.KV_GET:
-            access = await self._authorize(call, base.Verb.KV_GET)
-            return await operations.read(access, dispatch.decode(call.body, kv.Range))
+            if self._presuming is not None and (key := accounts.key_of_credentials(call.token)):
+                return await self._presuming.run_presuming(key, lambda: self._get(call))
+            return await self._get(call)
         if verb == base.Verb.KV_WATCH:
             access = await self._authorize(call, base.Verb.KV_WATCH)
             changes = await operations.poll(access, dispatch.decode(call.body, kv.Watch))
@@ -98,6 +100,10 @@ class Standby:
                 raise _referral_error()
             return changes
         raise errors.NoCoordinatorError("this coordinator is a standby", hint="use the active coordinator")
+
+    async def _get(self, call: base.Call) -> kv.Ranged:
+        access = await self._authorize(call, base.Verb.KV_GET)
+        return await operations.read(access, dispatch.decode(call.body, kv.Range))
 
     async def watch(self, call: base.Call) -> backend.Feed:
         access = await self._authorize(call, base.Verb.KV_WATCH)

@@ -26,10 +26,10 @@ LATE_S: Final = 2.0  # lets the store expire a lease first, and covers the time 
 
 
 class _Lease:
-    __slots__ = ("account", "created", "deadline", "is_key_lease", "ttl_s")
+    __slots__ = ("account", "created", "deadline", "is_key_lease", "record", "ttl_s")
 
     def __init__(self, record: records.UserLease, created: int) -> None:
-        self.ttl_s = record.ttl_s
+        self.record, self.ttl_s = record, record.ttl_s
         self.is_key_lease = bool(record.key_writer)
         self.created = created
         """The revision that created the lease's record."""
@@ -72,6 +72,10 @@ class LeaseTable:
 
     def ids(self) -> set[int]:
         return set(self._leases)
+
+    def record(self, number: int) -> records.UserLease | None:
+        """Return the first known record of a lease. Only the time of its renewal can be outdated."""
+        return lease.record if (lease := self._leases.get(number)) is not None else None
 
     # --- the lease clock ----------------------------------------------------------------------------------------------
 

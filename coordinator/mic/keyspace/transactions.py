@@ -1,6 +1,6 @@
 """Runs users' transactions on the store, with lower priority than configuration changes.
 
-Every transaction and lease command is conditional on this coordinator's leadership term (invariant I7). If the
+Every transaction, renewal and revocation is conditional on this coordinator's leadership term (invariant I7). If the
 term has ended, no branch that writes is executed. A request is not executed a second time under the same id. An
 acknowledged transaction is in the store, and a transaction whose outcome is unknown is reported as unknown. Every write
 of a user's key passes through this module, which adds the records for the key's history to the same transaction.
@@ -33,7 +33,7 @@ from coordinator.mic.keyspace import (
     site_quota,
     write_lock,
 )
-from coordinator.mic.state import keys, leadership
+from coordinator.mic.state import keys, leadership, records
 from coordinator.store import commands, mvcc, port
 from coordinator.support import rate_limit
 from tiercast import errors
@@ -330,8 +330,18 @@ class Keyspace:
     async def grant(self, ttl_s: float) -> int:
         """Create a lease and return its id. Raises `DeposedError` if this coordinator is no longer the leader, or
         any error of the store.
+
+        In etcd, the condition would cost a request and still not be atomic. A deposed coordinator therefore gets a
+        lease there, which expires unused, because the transaction that would attach the first key fails.
         """
-        return await self._await_as_leader(self.store.grant(ttl_s, (self._leadership.guard,)))
+        guard = () if isinstance(self.store, port.External) else (self._leadership.guard,)
+        return await self._await_as_leader(self.store.grant(ttl_s, guard))
+
+    def known_lease(self, lease: int) -> records.UserLease | None:
+        """Return a record of a user's lease if that spares a request to etcd. The lease may have just ended, so the
+        caller's next command must fail in that case.
+        """
+        return self.leases.record(lease) if self.replica is None else None
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is

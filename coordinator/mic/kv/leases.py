@@ -61,11 +61,11 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: k
     """Revoke a user's lease and delete its keys. Raises `NotFoundError` if the lease does not exist or has expired,
     or any error of the store.
     """
-    access = _writer(ctx, caller)
-    _check_owner(ctx, caller, await _read_record(access.space.store, request.lease, access.space.replica))
-    await access.space.revoke(request.lease, caller.name)
-    access.space.leases.remove(request.lease)
-    return kv_types.Ended(lease=request.lease)
+    space, lease = _writer(ctx, caller).space, request.lease
+    _check_owner(ctx, caller, space.known_lease(lease) or await _read_record(space.store, lease, space.replica))
+    await space.revoke(lease, caller.name)
+    space.leases.remove(lease)
+    return kv_types.Ended(lease=lease)
 
 
 async def list_leases(

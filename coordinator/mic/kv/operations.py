@@ -425,7 +425,7 @@ async def check_leases_and_deletes(access: Access, branches: transactions.Branch
     store = access.space.store
     for branch in (branches.success, branches.failure):
         for lease in [one.lease for one in branch if isinstance(one, commands.Put) and one.lease]:
-            if await store.get(keys.kv_lease(lease)) is None:
+            if not access.space.known_lease(lease) and await store.get(keys.kv_lease(lease)) is None:
                 raise errors.NotFoundError(
                     f"lease {lease} does not exist",
                     hint="run `tiercast kv lease list` to see the existing leases",

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from coordinator.store import commands, port
-from coordinator.store.backends.etcd import gateway, keys, large_values, messages, transactions
+from coordinator.store.backends.etcd import gateway, keys, large_values, messages, premises, transactions
 from tiercast import errors
 
 FIRST_PAGE: Final = 32  # at most 32 MiB with values of 1 MiB; usually much less
@@ -78,7 +78,7 @@ class Reader:
             request = {
                 "key": start, "range_end": wanted.end, "limit": min(page, left), "revision": revision,
             }  # fmt: skip
-            response = await self._range(request)
+            response = await self._range_on_premise(request)
             revision, count = revision or response.header.revision, count or response.count
             result += await self.to_key_values(response.kvs, revision)
             if not response.more or len(result) == wanted.limit:
@@ -141,6 +141,17 @@ class Reader:
         self._cached_bytes += len(piece)
         while self._cached_bytes > CACHE_BYTES:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])
+
+    async def _range_on_premise(self, request: messages.Message) -> messages.Range:
+        if (premise := premises.pending()) is None:
+            return await self._range(request)
+        unchanged = transactions.encode_compare(self._root, commands.compare_mod(premise.key, premise.revision))
+        txn = {"compare": [unchanged], "success": [{"request_range": request}]}
+        answer = await self._gateway.call(messages.TXN, txn, messages.Txn)  # etcd serves it like a linearizable range
+        if not answer.succeeded:
+            raise premises.ChangedError
+        premise.is_pending = False
+        return msgspec.structs.replace(answer.responses[0].response_range or messages.Range(), header=answer.header)
 
     async def _range(self, request: messages.Message) -> messages.Range:
         return await self._gateway.call(messages.RANGE, request, messages.Range)

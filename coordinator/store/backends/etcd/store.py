@@ -31,6 +31,7 @@ from coordinator.store.backends.etcd import (
     latency,
     leases,
     messages,
+    premises,
     reads,
     refusals,
     shared_reads,
@@ -82,6 +83,8 @@ class EtcdStore:
         self._marks = history_marks.WriteCounterTracker(self.gateway, random)
         self._space = space.SpaceMonitor(self.gateway)
         self._reads = shared_reads.SharedReads()
+        self._premises = premises.Premises(self.get)
+        self._attached = leases.KnownKeys()
         self._lost = False
         self._access = used
         self._cluster = cluster
@@ -142,7 +145,12 @@ class EtcdStore:
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> port.KeyValue | None:
+        if (premise := premises.current()) is not None and premise.key == key:
+            return premise.item
         return await self._reads.get(key, (await self.ensure_connected()).reader.get)
+
+    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+        return await self._premises.run(key, act)
 
     async def scan(
         self,
@@ -191,6 +199,7 @@ class EtcdStore:
             msgspec.structs.replace(txn, compare=value_compares.without_large_operands(txn.compare)),
             bytes.fromhex(self._random.token(large_values.GROUP_BYTES)),
         )
+        self._attached.note_puts(txn)
         opened = await self._open_for_write()
         if size_bytes := _put_bytes(txn):
             await self._space.make_room(size_bytes)
@@ -212,12 +221,13 @@ class EtcdStore:
         self, opened: administration.StoreHandle, txn: commands.Txn, parted: large_values.ChunkedTxn
     ) -> port.TxnResult:
         sending = _SEND[txn.request is not None or not _has_writes(txn)]
+        premise = premises.pending()
         for attempt in range(COMPARE_TRIES):
             compares, assumptions = await value_compares.translate(
                 txn.compare, opened.reader, opened.root, is_retry=attempt > 0
             )
             parted = msgspec.structs.replace(parted, txn=msgspec.structs.replace(parted.txn, compare=compares))
-            request = transactions.encode(parted, opened.ours, attempt, assumptions)
+            request = transactions.encode(parted, opened.ours, attempt, assumptions, premise)
             with contextlib.suppress(refusals.FutureRevisionError):  # an assumption or another group is false
                 answer = await self.gateway.call(messages.TXN, request, messages.Txn, sending)
                 break
@@ -227,6 +237,8 @@ class EtcdStore:
                 hint="nothing was written; try again",
             )
         outcome = transactions.decode_outcome(answer, txn, opened.ours)
+        if premise is not None:
+            premise.is_pending = False
         if isinstance(outcome, port.TxnResult):
             return outcome
         succeeded, done = outcome
@@ -323,6 +335,7 @@ class EtcdStore:
         lease = self._random_id() % LEASE_IDS or 1
         request = {"ID": lease, "TTL": math.ceil(ttl_s)}
         await self._send_exactly_once(messages.GRANT, request, errors.InUseError)
+        self._attached.add_lease(lease)
         return lease
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
@@ -351,7 +364,8 @@ class EtcdStore:
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
         opened = await self._open_for_write()
-        if guard:
+        known_keys = self._attached.take(lease, guard)
+        if guard and not (known_keys and await leases.delete_keys(self, known_keys, lease, guard)):
             await leases.delete_attached_keys(self, self.gateway, opened.root, lease, guard)
         await self._send_exactly_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
 

@@ -1,11 +1,12 @@
 """Encodes the store's transactions for etcd and decodes the responses. This module does no I/O.
 
 Each transaction adds internal checks to the caller's compares. The internal checks verify that the guard key, which
-points to the store's current data, is unchanged, and that the request has not been executed before.
+points to the store's current data, is unchanged, that the request has not been executed before, and that its premise
+holds, if it has one (see `premises`).
 
 If any compare fails, a nested transaction repeats only the internal checks. If they pass, the caller's failure
-branch runs. If they fail, then the guard key has changed, the session is unknown, or the request was already
-executed. For an already executed request, the recorded result is returned.
+branch runs. If they fail, then the guard key or the premise has changed, the session is unknown, or the request was
+already executed. For an already executed request, the recorded result is returned.
 
 etcd limits the compares along a path of nested transactions, so many compares are split into groups. One group
 selects the branch. The success branch asserts each other group in a nested transaction, which reads a future revision
@@ -25,7 +26,7 @@ from typing import Final
 import msgspec
 
 from coordinator.store import commands, port
-from coordinator.store.backends.etcd import keys, large_values, messages
+from coordinator.store.backends.etcd import keys, large_values, messages, premises
 from tiercast import errors
 
 MAX_OPERATIONS: Final = 128  # etcd's default for --max-txn-ops; per branch, minus our own operations
@@ -87,6 +88,7 @@ def encode(
     location: DataLocation,
     attempt: int = 0,
     assumptions: Sequence[messages.Message] = (),
+    premise: premises.Premise | None = None,
 ) -> messages.Message:
     """Encode a transaction as an etcd request. `attempt` chooses the group of compares that selects the branch. Both
     branches assert the `assumptions`. Raises `TooLargeError` if the transaction exceeds etcd's limits.
@@ -99,6 +101,8 @@ def encode(
         )
     guard = keys.guard_key(location.prefix)
     internal_compares = [compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision)]
+    if premise is not None:
+        internal_compares.append(encode_compare(root, commands.compare_mod(premise.key, premise.revision)))
     check_reads = [range_request(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
@@ -117,7 +121,7 @@ def encode(
         check_reads += [range_request(session), range_request(record)]
         before = [_delete_obsolete_results_op(root, request)]
         records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
-    clauses = [_compare(root, item) for item in txn.compare]
+    clauses = [encode_compare(root, item) for item in txn.compare]
     groups = _group_compares(clauses) or [[]]
     assumed = [_assert_groups(_group_compares(assumptions), guard, internal_compares)] if assumptions else []
     compare = [*internal_compares, *groups.pop(attempt % len(groups))]
@@ -247,7 +251,7 @@ def _operation(root: keys.KeyLayout, operation: commands.Operation) -> messages.
             return {"request_range": result}
 
 
-def _compare(root: keys.KeyLayout, compare: commands.Compare) -> messages.Message:
+def encode_compare(root: keys.KeyLayout, compare: commands.Compare) -> messages.Message:
     key, operand = root.to_etcd_key(compare.key), compare.operand
     # A compare with a value of the wrong type is always false.
     if isinstance(operand, bytes) != (compare.target is commands.Target.VALUE):
@@ -297,18 +301,23 @@ def decode_outcome(
     assert inner is not None, "the last response must belong to the caller's failure branch"
     if inner.succeeded:
         return False, _caller_operation_results(inner, txn, len(txn.failure))
-    return handle_skipped_txn(answer, location)
+    return handle_skipped_txn(answer, location, txn.request)
 
 
-def handle_skipped_txn(answer: messages.Txn, location: DataLocation) -> port.TxnResult:
-    """Handle a transaction that etcd has skipped. There are three possible causes:
+def handle_skipped_txn(
+    answer: messages.Txn, location: DataLocation, request: commands.RequestId | None = None
+) -> port.TxnResult:
+    """Handle a transaction that etcd has skipped. There are four possible causes:
 
     - An earlier attempt was already executed. The recorded result of that attempt is returned.
     - The store has been replaced. `RefusedError` is raised.
     - The store no longer remembers the request. `UnknownOutcomeError` is raised.
+    - The premise is false, so no attempt can be executed any more. `premises.ChangedError` is raised.
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], location)
+    if request is None:
+        raise premises.ChangedError
     session, record = result[1], result[2]
     if record:
         revision = location.keys.store_revision(record[0].mod_revision)
@@ -317,6 +326,8 @@ def handle_skipped_txn(answer: messages.Txn, location: DataLocation) -> port.Txn
         raise errors.UnknownOutcomeError(
             "the outcome of the request is unknown, because the store has discarded the client's session"
         )
+    if session[0].value <= encode_request_number(request.number):
+        raise premises.ChangedError
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 
 

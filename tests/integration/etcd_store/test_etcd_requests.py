@@ -1,0 +1,233 @@
+"""The number of etcd requests for each operation, and the checks that travel with those requests."""
+
+import asyncio
+import collections
+import contextlib
+import re
+import urllib.request
+
+import anyio
+import msgspec
+import pytest
+
+from coordinator.domains import accounts
+from coordinator.mic.state import keys, records
+from coordinator.store import commands
+from coordinator.store.backends.etcd import gateway, messages, premises
+from tests.support import etcd_cluster, mic_world
+from tiercast import errors
+from tiercast.api import base, kv
+
+pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
+V = base.Verb
+WITHIN_S = 90
+STARTED = re.compile(r'^grpc_server_started_total\{grpc_method="(\w+)".* (\d+)$', re.MULTILINE)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with etcd_cluster.running(tmp_path_factory.mktemp("etcd") / "c") as running:
+        yield running
+
+
+@pytest.fixture
+async def store(cluster):
+    async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
+        opened.gateway.patience_s = WITHIN_S
+        yield opened
+
+
+@pytest.fixture
+async def api(store):
+    """A coordinator without its controllers, whose requests would be counted too."""
+    world = mic_world.World()
+    world.store = store
+    served, _tree = await world.open()
+    following = asyncio.ensure_future(served.ctx.kv.usage.follow())
+    api = Api(world, served)
+    await api.ok(V.KV_PUT, kv.Put(key="a", value="first", request=api.next_request()))
+    await served.ctx.kv.usage.wait_for_revision(api.revision)
+    yield api
+    following.cancel()
+    await asyncio.wait((following,))
+
+
+class Api:
+    def __init__(self, world, served):
+        self.world, self.served = world, served
+        self.token_key = accounts.token_key(world.token.id)
+        self.number = self.revision = 0
+
+    def next_request(self):
+        self.number += 1
+        return f"session:{'a' * 32}:{self.number}"
+
+    async def code(self, verb, request):
+        return (await self.world.ask(self.served, verb, request))[0]
+
+    async def ok(self, verb, request):
+        code, response = await self.world.ask(self.served, verb, request)
+        assert code == "", response
+        self.revision = response.get("revision", self.revision)
+        return response
+
+    async def take_lock(self):
+        """Send the Python client's requests for a free lock, and return the lease."""
+        lease = (await self.ok(V.KV_GRANT, kv.Grant(ttl_s=600)))["lease"]
+        await self.ok(V.KV_PUT, kv.Put(key=f"lock/{lease:x}", value="", lease=lease, request=self.next_request()))
+        assert len((await self.ok(V.KV_GET, kv.Range(key="lock/", prefix=True)))["items"]) == 1
+        return lease
+
+    async def change_token(self, **fields):
+        record = accounts.TOKEN.decode((await self.world.store.get(self.token_key)).value)
+        changed = records.encode(msgspec.structs.replace(record, **fields))
+        await self.world.store.commit(commands.Txn(success=(commands.put(self.token_key, changed),)))
+
+    async def user_keys(self):
+        return {item.key: item.value for item in (await self.world.store.scan(keys.KV)).items}
+
+
+@contextlib.contextmanager
+def counted(cluster):
+    """Yield a counter that afterwards has the requests of the block, according to etcd's metrics."""
+
+    def read():
+        with urllib.request.urlopen(f"http://{cluster.endpoint('e0')}/metrics", timeout=WITHIN_S) as response:
+            return collections.Counter({name: int(n) for name, n in STARTED.findall(response.read().decode())})
+
+    before, requests = read(), collections.Counter()
+    yield requests
+    requests.update(read() - before)
+
+
+async def test_a_put_and_a_get_take_one_request_and_a_free_lock_takes_six(cluster, api):
+    with counted(cluster) as put:
+        await api.ok(V.KV_PUT, kv.Put(key="a", value="second", request=api.next_request()))
+    with counted(cluster) as get:
+        found = await api.ok(V.KV_GET, kv.Range(key="a"))
+    assert (put, get, found["items"][0]["value"]) == ({"Txn": 1}, {"Txn": 1}, "second")
+
+    await api.ok(V.KV_REVOKE, kv.LeaseAsked(lease=await api.take_lock()))  # it saves the lease clock
+    with counted(cluster) as lock:
+        await api.ok(V.KV_REVOKE, kv.LeaseAsked(lease=await api.take_lock()))
+    assert lock == {"LeaseGrant": 1, "Txn": 4, "LeaseRevoke": 1}
+    assert await api.user_keys() == {b"/kv/a": b"second"}
+
+
+REQUESTS = {
+    "get": lambda _lease: (V.KV_GET, kv.Range(key="a")),
+    "get of a future revision": lambda _lease: (V.KV_GET, kv.Range(key="a", revision=2**40)),
+    "get of an invalid key": lambda _lease: (V.KV_GET, kv.Range(key="")),
+    "put": lambda _lease: (V.KV_PUT, kv.Put(key="a", value="x")),
+    "put with a TTL": lambda _lease: (V.KV_PUT, kv.Put(key="a", value="x", ttl_s=10, request="once")),
+    "repeated put": lambda _lease: (V.KV_PUT, kv.Put(key="b", value="x", request="earlier")),
+    "delete": lambda _lease: (V.KV_DELETE, kv.Delete(key="a", prefix=True)),
+    "failure branch": lambda _lease: (
+        V.KV_TXN,
+        kv.Txn(
+            compare=(kv.Compare(key="a", target="version", relation="=", number=9),),
+            failure=(kv.Operation(op="delete", key="a"),),
+        ),
+    ),
+    "grant": lambda _lease: (V.KV_GRANT, kv.Grant(ttl_s=10)),
+    "revoke": lambda lease: (V.KV_REVOKE, kv.LeaseAsked(lease=lease)),
+}
+
+
+async def test_the_first_request_after_another_process_has_ended_the_token_is_denied_without_effect(api, store):
+    await api.ok(V.KV_PUT, kv.Put(key="b", value="x", request="earlier"))
+    lease = await api.take_lock()
+    before = await api.user_keys(), (await store.scan(keys.KV_LEASES)).items
+    for name, build in REQUESTS.items():
+        await api.change_token(expires=1.0)
+        assert await api.code(*build(lease)) == errors.UnauthenticatedError.code, name
+        assert (await api.user_keys(), (await store.scan(keys.KV_LEASES)).items) == before, name
+        await api.change_token(expires=0.0)
+        await api.ok(V.KV_GET, kv.Range(key="a"))  # the remembered token has expired, but the stored one is valid
+    other_token = commands.put(accounts.token_key("other"), b"")  # without any token, the first one stays valid
+    await store.commit(commands.Txn(success=(commands.delete(api.token_key), other_token)))
+    assert await api.code(V.KV_GET, kv.Range(key="a")) == errors.UnauthenticatedError.code
+
+
+async def test_a_request_runs_once_with_the_new_rights_of_a_changed_token(api, store):
+    await api.change_token(note="changed")
+    done = await api.ok(V.KV_PUT, kv.Put(key="new", value="x", request=api.next_request()))
+    assert ((await store.get(b"/kv/new")).version, done.get("repeated", False)) == (1, False)
+    await api.change_token(rank=accounts.Rank.VIEWER)
+    assert await api.code(V.KV_PUT, kv.Put(key="new", value="y")) == errors.NotAllowedError.code
+    await api.change_token(rank=accounts.Rank.ADMINISTRATOR)
+    await api.ok(V.KV_PUT, kv.Put(key="new", value="z"))
+
+
+async def test_a_deposed_coordinator_writes_nothing_and_releases_no_lock(api, store):
+    lease = await api.take_lock()
+    before = await api.user_keys(), (await store.scan(keys.KV_LEASES)).items
+    await store.commit(commands.Txn(success=(commands.put(keys.TERM, b"another term"),)))
+    for name in ("put", "put with a TTL", "delete", "failure branch", "grant", "revoke"):
+        assert await api.code(*REQUESTS[name](lease)) == errors.NoCoordinatorError.code, name
+    assert (await api.user_keys(), (await store.scan(keys.KV_LEASES)).items) == before
+
+
+async def test_a_write_whose_response_is_lost_is_reported_as_done_although_its_token_has_ended(api, store, monkeypatch):
+    send = store.gateway.call
+
+    async def lose_one_response(path, *arguments):
+        response = await send(path, *arguments)
+        if path == messages.TXN and arguments[-1] is gateway.RetryMode.REPEATABLE:
+            monkeypatch.undo()
+            await send(messages.TXN, {"success": [{"request_delete_range": {"key": etcd_key}}]}, messages.Txn)
+            raise errors.UnknownOutcomeError("the response was lost")
+        return response
+
+    etcd_key = (await store.ensure_connected()).root.to_etcd_key(api.token_key)
+    monkeypatch.setattr(store.gateway, "call", lose_one_response)
+    done = await api.ok(V.KV_PUT, kv.Put(key="new", value="x", request=api.next_request()))
+    item = await store.get(b"/kv/new")
+    assert (item.version, item.mod_revision, await store.get(api.token_key)) == (1, done["revision"], None)
+
+
+async def test_a_premise_fits_beside_the_most_conditions_and_ends_with_its_request(store):
+    await store.commit(commands.Txn(success=(commands.put(b"/token", b"1"),)))
+    absent = tuple(commands.compare_absent(b"/c/%d" % number) for number in range(400))
+    puts = tuple(commands.put(b"/c/%d" % number, b"") for number in range(400))
+    session, seen, ended = await store.open_session(), [], anyio.Event()
+
+    async def outlive():
+        await ended.wait()
+        return premises.current()
+
+    async def act():
+        seen.append((await store.get(b"/token")).value)
+        task = asyncio.ensure_future(outlive())
+        result = await store.commit(commands.Txn(absent, puts, puts, commands.RequestId(session, len(seen), 1)))
+        return result.succeeded, task
+
+    await store.run_presuming(b"/token", lambda: anyio.sleep(0))
+    await store.commit(commands.Txn(success=(commands.put(b"/token", b"2"),)))
+    succeeded, task = await store.run_presuming(b"/token", act)
+    ended.set()
+    assert (succeeded, seen, await task, (await store.get(b"/c/0")).version) == (True, [b"1", b"2"], None, 1)
+
+
+async def test_a_revocation_deletes_exactly_the_keys_that_are_attached_by_then(cluster, store):
+    async def commit(through, term, *operations):
+        guard = (commands.compare_value(b"/term", term),)
+        assert (await through.commit(commands.Txn(guard, operations))).succeeded
+        return guard
+
+    await store.commit(commands.Txn(success=(commands.put(b"/term", b"1"),)))
+    moved, shared = await store.grant(600), await store.grant(600)
+    await commit(store, b"1", commands.put(b"/k/left", b"", lease=moved), commands.put(b"/k/a", b"", lease=moved))
+    await store.revoke(moved, await commit(store, b"1", commands.put(b"/k/left", b"")))
+
+    await commit(store, b"1", commands.put(b"/k/b", b"", lease=shared), commands.put(b"/term", b"2"))
+    async with await cluster.store(store.gateway.access.address.prefix) as other:
+        await commit(other, b"2", commands.put(b"/k/c", b"", lease=shared), commands.put(b"/term", b"3"))
+    guard = await commit(store, b"3", commands.put(b"/k/d", b"", lease=shared))
+    watch = store.watch(b"/k/", (await store.scan(b"/k/")).revision + 1)
+    await store.revoke(shared, guard)
+    deleted = await watch.next()
+    assert [(event.item.key, event.item.mod_revision) for event in deleted.events] == [
+        (key, deleted.revision) for key in (b"/k/b", b"/k/c", b"/k/d")
+    ]
+    assert [item.key for item in (await store.scan(b"/k/")).items] == [b"/k/left"]
