@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import json
 import os
 
 import anyio
@@ -13,7 +14,7 @@ from coordinator.mic.backup import export
 from coordinator.mic.problems import of_system
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands
-from coordinator.store.backends.etcd import access, latency, space
+from coordinator.store.backends.etcd import access, latency, messages, space, watcher
 from coordinator.store.backends.etcd import store as etcd
 from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
 from tiercast import errors
@@ -207,6 +208,27 @@ async def test_watches_share_one_stream_and_advance_with_every_write(cluster, st
     await store.close()
     with pytest.raises(errors.NoQuorumError):
         await waiting
+
+
+async def test_the_shared_stream_has_fragments_only_while_it_catches_up_with_a_long_message(store, monkeypatch):
+    send, fragments = store.gateway.members.send, []
+
+    async def record(member, path, body, *arguments, **options):
+        if path == messages.WATCH:
+            fragments.append(json.loads(body)["create_request"]["fragment"])
+        return await send(member, path, body, *arguments, **options)
+
+    monkeypatch.setattr(store.gateway.members, "send", record)
+    monkeypatch.setattr(watcher, "LINE_BYTES", 100_000)
+    await conditions.eventually(lambda: fragments, within_s=WITHIN_S)
+    watch = store.watch(b"/w/", (await store.commit(put(b"/other"))).revision)
+    await store.commit(put(b"/w/long", bytes(MIB // 2)))
+    await conditions.eventually(lambda: True in fragments, within_s=WITHIN_S)
+    monkeypatch.setattr(watcher, "LINE_BYTES", 4 * MIB)  # etcd's fragments are larger than the test's limit
+    await store.commit(put(b"/w/short"))
+    assert await next_keys(watch, 2) == [b"/w/long", b"/w/short"]
+    await conditions.eventually(lambda: not fragments[-1], within_s=WITHIN_S)
+    assert not fragments[0]
 
 
 async def test_an_exact_watch_on_the_shared_stream_omits_the_longer_keys(store):

@@ -34,7 +34,7 @@ from tiercast.common import limits
 IDLE_S: Final = 2.0
 POLL_INTERVAL_S: Final = 1.0
 AGAIN_S: Final = 0.2
-LINE_BYTES: Final = 64 * 1024 * 1024  # etcd sends fragments of about 2 MiB
+LINE_BYTES: Final = 64 * 1024 * 1024  # a fragment has about 2 MiB
 
 _LOST = (
     aiohttp.ClientError, TimeoutError, members.NotSentError, members.UnansweredError, members.RefusedError,
@@ -78,6 +78,11 @@ class EtcdWatch:
         reset, the batch that contains all current keys.
         """
         self._stream: _Stream | None = None
+        self._may_be_behind = not self._whole
+        self._caught_up_at = 0
+        """The revision after which a shared stream with fragments is replaced by one without, or 0. etcd needs
+        quadratic time to split a response, which is a minute for 100,000 deletions.
+        """
         self._waiting: asyncio.Task[port.Batch] | None = None
         self._kept: port.Batch | None = None
         """A batch of changes that arrived just as the waiting task was cancelled. The next call of `next` returns
@@ -151,7 +156,8 @@ class EtcdWatch:
                     self._whole, self._oldest = True, opened.root.revision_offset + 1
                 if self._whole:
                     return await self._full_scan_batch(opened)
-                if self._stream is None:
+                if self._stream is None or 0 < self._caught_up_at <= self._seen:
+                    self._close_stream()
                     self._stream = await self._open_stream(opened)
                 events = await self._stream.read_changes()
                 if events is None:
@@ -164,6 +170,7 @@ class EtcdWatch:
                     idle_at = opened.root.store_revision(self._stream.idle_at)
                     self._seen = self._delivered_revision = max(self._seen, idle_at)
             except _LOST:
+                self._may_be_behind = True  # perhaps by a message that exceeds `LINE_BYTES`
                 self._close_stream()
                 await asyncio.sleep(AGAIN_S)
             except errors.ConflictError:  # the revision was compacted while one of its values was being read
@@ -215,11 +222,14 @@ class EtcdWatch:
             raise errors.NeedsRecoveryError("the watch has ended because the store was replaced")
         member = through.members.current
         headers = await through.stream_headers(member)
+        newest = root.store_revision(guard.header.revision)
+        self._caught_up_at = newest if self._is_shared and self._may_be_behind and newest > self._seen else 0
+        self._may_be_behind = False
         request = {
             "key": root.to_etcd_key(self._prefix),
             "range_end": commands.prefix_end(root.all) if self._is_shared else root.range_end(self._end),
             "start_revision": root.etcd_revision(self._seen + 1),
-            "fragment": True,
+            "fragment": bool(self._caught_up_at) or not self._is_shared,
             "progress_notify": True,
         }
         try:
@@ -286,8 +296,9 @@ class _Stream:
         return errors.NoQuorumError(f"etcd cancelled the watch: {text}")
 
     async def _read_line(self) -> bytes:
-        while (position := self._buffer.find(b"\n")) < 0:
-            data = await self._read_some()
+        searched = 0
+        while (position := self._buffer.find(b"\n", searched)) < 0:
+            searched, data = len(self._buffer), await self._read_some()
             if not data or len(self._buffer) > LINE_BYTES:
                 raise errors.NoQuorumError("the watch stream from etcd has ended")
             self._buffer += data
