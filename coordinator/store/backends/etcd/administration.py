@@ -167,9 +167,7 @@ async def activate_root(
     guard_value = msgspec.json.encode(
         keys.Guard(keys.format_version_for_level(level), cluster, location.root, location.revision_offset)
     )
-    unchanged = transactions.compare_clause(
-        guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision
-    )
+    unchanged = transactions.unchanged(guard, location.guard_revision)
     request = {"compare": [unchanged], "success": [transactions.put_request(guard, guard_value)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.ONCE)
     if not answer.succeeded:
@@ -205,18 +203,10 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 def create_session_request(location: transactions.DataLocation, session: int) -> messages.Message:
     """Return the etcd request that creates a session."""
     guard, name = keys.guard_key(location.prefix), location.keys.session_key(session)
-    unchanged = transactions.compare_clause(
-        guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision
-    )
-    request = [
-        transactions.range_request(guard),
-        transactions.range_request(name),
-        transactions.range_request(name),
-    ]
     return {
-        "compare": [unchanged],
+        "compare": [transactions.unchanged(guard, location.guard_revision)],
         "success": [transactions.put_request(name, transactions.encode_request_number(0))],
-        "failure": request,
+        "failure": [transactions.range_request(guard)],
     }
 
 
@@ -229,18 +219,14 @@ async def trim_sessions(through: gateway.Gateway, location: transactions.DataLoc
     }  # fmt: skip
     result = await through.call(messages.RANGE, request, messages.Range)
     for old in result.kvs[: max(0, len(result.kvs) - most)]:
-        requests = root.requests_prefix(int(old.key.removeprefix(start), 16))
-        unused = transactions.compare_clause(old.key, commands.Target.MOD, commands.Relation.EQUAL, old.mod_revision)
-        deletes = [
-            transactions.delete_request(old.key),
-            transactions.delete_request(requests, commands.prefix_end(requests)),
-        ]
-        await through.call(
-            messages.TXN,
-            {"compare": [unused], "success": deletes},
-            messages.Txn,
-            gateway.RetryMode.REPEATABLE,
-        )
+        await _delete_if_unchanged(through, old, root.requests_prefix(int(old.key.removeprefix(start), 16)))
+
+
+async def _delete_if_unchanged(through: gateway.Gateway, item: messages.Item, prefix: bytes) -> None:
+    """Delete a bookkeeping key and the keys with the prefix that belongs to it, unless that key has changed."""
+    deletes = [transactions.delete_request(item.key), transactions.delete_request(prefix, commands.prefix_end(prefix))]
+    request = {"compare": [transactions.unchanged(item.key, item.mod_revision)], "success": deletes}
+    await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
 
 
 # --- unused large values ----------------------------------------------------------------------------------------------
@@ -257,7 +243,7 @@ async def delete_unused_chunks(through: gateway.Gateway, location: transactions.
         for item in result.kvs:
             group = bytes.fromhex(item.key.removeprefix(start).decode())
             if not await _is_referenced(through, location.keys, group, _HOLDERS.decode(item.value)):
-                await _delete_chunk_group(through, location.keys, group, item)
+                await _delete_if_unchanged(through, item, location.keys.chunks_prefix(group))
     except (errors.TiercastError, msgspec.MsgspecError, ValueError):
         return
 
@@ -278,21 +264,6 @@ async def _is_referenced(
         if any(isinstance(reference, large_values.ChunkReference) and reference.group == group for reference in stored):
             return True
     return False
-
-
-async def _delete_chunk_group(
-    through: gateway.Gateway, root: keys.KeyLayout, group: bytes, holders: messages.Item
-) -> None:
-    prefix = root.chunks_prefix(group)
-    unchanged = transactions.compare_clause(
-        holders.key, commands.Target.MOD, commands.Relation.EQUAL, holders.mod_revision
-    )
-    deletes = [
-        transactions.delete_request(prefix, commands.prefix_end(prefix)),
-        transactions.delete_request(holders.key),
-    ]
-    request = {"compare": [unchanged], "success": deletes}
-    await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.REPEATABLE)
 
 
 # --- export and check -------------------------------------------------------------------------------------------------

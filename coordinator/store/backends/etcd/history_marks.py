@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from coordinator import effects
-from coordinator.store import commands, port
+from coordinator.store import port
 from coordinator.store.backends.etcd import gateway, keys, messages, transactions
 from coordinator.store.backends.raft import log
 from tiercast import errors
@@ -119,12 +119,11 @@ class WriteCounterTracker:
             location.keys.counter_key,
             keys.guard_key(location.prefix),
         )
-        unchanged = [
-            transactions.compare_clause(at, commands.Target.MOD, commands.Relation.EQUAL, revision)
-            for at, revision in ((guard, location.guard_revision), (key, self._revision))
-        ]
         request = {
-            "compare": unchanged,
+            "compare": [
+                transactions.unchanged(guard, location.guard_revision),
+                transactions.unchanged(key, self._revision),
+            ],
             "success": [transactions.put_request(key, msgspec.json.encode(new_mark))],
             "failure": [transactions.range_request(guard)],
         }

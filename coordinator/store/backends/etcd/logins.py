@@ -20,8 +20,6 @@ from tiercast import errors
 LOGIN_S: Final = 30.0  # the longest login at a member that responds to other requests
 CHECK_EVERY_S: Final = 0.2  # with etcd's default cost of hashing, a login usually ends before the first check
 
-_Failure = members.NotSentError | members.UnansweredError | members.RefusedError
-
 
 class PendingError(members.UnansweredError):
     """A caller has stopped waiting for a login that is still in progress."""
@@ -39,7 +37,7 @@ class Logins:
         """The total time for which a login has been in progress at a member that was available."""
         self._counted_until = 0.0
         self._tasks: dict[members.Member, asyncio.Task[None]] = {}
-        self._waiters: dict[asyncio.Future[_Failure | None], members.Member] = {}
+        self._waiters: dict[asyncio.Future[members.RequestError | None], members.Member] = {}
 
     async def log_in(self, member: members.Member, *, wait_s: float, check_s: float) -> None:
         """Start a login at the member unless one is in progress there, and wait until any login has set `token`.
@@ -49,7 +47,7 @@ class Logins:
         """
         if member not in self._tasks or self._tasks[member].done() or self._tasks[member].cancelling():
             self._tasks[member] = asyncio.ensure_future(self._run(member, check_s))
-        outcome: asyncio.Future[_Failure | None] = asyncio.get_running_loop().create_future()
+        outcome: asyncio.Future[members.RequestError | None] = asyncio.get_running_loop().create_future()
         self._waiters[outcome] = member
         try:
             await asyncio.wait((outcome,), timeout=wait_s)
@@ -74,7 +72,7 @@ class Logins:
                     task.cancel()
             self._notify(None, only=None)
 
-    def _notify(self, failure: _Failure | None, *, only: members.Member | None) -> None:
+    def _notify(self, failure: members.RequestError | None, *, only: members.Member | None) -> None:
         for outcome, member in self._waiters.items():
             if only in {None, member} and not outcome.done():
                 outcome.set_result(failure)

@@ -38,35 +38,32 @@ A = TypeVar("A")
 _REFUSAL: Final = msgspec.json.Decoder(messages.ErrorResponse, strict=False)
 
 
-class NotSentError(Exception):
+class RequestError(Exception):
+    """One request to one member has failed. `error` is the equivalent Tiercast error."""
+
+    def __init__(self, error: errors.TiercastError) -> None:
+        super().__init__(error.message)
+        self.error = error
+
+
+class NotSentError(RequestError):
     """The connection to etcd could not be opened, so the request was not executed."""
 
-    def __init__(self, error: errors.TiercastError) -> None:
-        super().__init__(error.message)
-        self.error = error
 
-
-class UnansweredError(Exception):
+class UnansweredError(RequestError):
     """The request was sent, but no response arrived."""
-
-    def __init__(self, error: errors.TiercastError) -> None:
-        super().__init__(error.message)
-        self.error = error
 
 
 class ConnectionClosedError(UnansweredError):
     """The etcd endpoint closed the connection before it had responded."""
 
 
-class RefusedError(Exception):
-    """etcd responded to a request with an error. `fate` says whether the request may have been executed, and
-    `error` is the equivalent Tiercast error.
-    """
+class RefusedError(RequestError):
+    """etcd responded to a request with an error. `fate` says whether the request may have been executed."""
 
     def __init__(self, refusal: messages.ErrorResponse, endpoint: str, path: str) -> None:
-        super().__init__(refusal.text)
+        super().__init__(refusals.to_error(refusal, endpoint, path))
         self.fate = refusals.classify(refusal).fate
-        self.error = refusals.to_error(refusal, endpoint, path)
 
 
 class Member:

@@ -109,7 +109,7 @@ class SpaceMonitor:
     async def _measure(self) -> None:
         through = self._gateway
         self._measured_at = through.clock.monotonic()
-        with contextlib.suppress(members.NotSentError, members.UnansweredError, members.RefusedError):
+        with contextlib.suppress(members.RequestError):
             limit_s = through.timeout_s(MEASURE_S)
             text = await through.members.request(
                 through.members.current, messages.METRICS, b"", bytes, headers=_UNCOMPRESSED, limit_s=limit_s

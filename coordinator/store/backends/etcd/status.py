@@ -38,7 +38,7 @@ async def read(
             _request_if_allowed(through, member, messages.MEMBERS, {}, messages.Members),
         )
         etcd_status = status or await _unprivileged_status(through, member, counted.header)
-    except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
+    except members.RequestError as error:
         raise error.error from None
     current_guard = administration.decode_guard(guard_range)
     return port.StoreStatus(
@@ -67,7 +67,7 @@ async def _first_responding_member(through: gateway.Gateway) -> members.Member:
         member = through.members.current
         try:
             await through.members.probe(member, through.timeout_s(LOCAL_S))
-        except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
+        except members.RequestError as error:
             last = error.error
             through.members.mark_failed(member)
         else:

@@ -214,7 +214,8 @@ class EtcdStore:
                 "committed; nothing was changed"
             ) from error
         finally:
-            await self._revoke_quietly(lease)  # committed chunks are already detached from the lease
+            with contextlib.suppress(errors.TiercastError):  # the lease expires anyway
+                await self.revoke(lease)  # committed chunks are already detached from the lease
             self._maybe_delete_unused_chunks(opened)
 
     async def _send_transaction(
@@ -300,12 +301,6 @@ class EtcdStore:
         except errors.UnknownOutcomeError as error:
             raise errors.NoQuorumError(f"cannot write a large value to etcd: {error.message}") from error
         return lease
-
-    async def _revoke_quietly(self, lease: int) -> None:
-        try:
-            await self.revoke(lease)
-        except errors.TiercastError:
-            return  # the lease expires anyway
 
     def _maybe_delete_unused_chunks(self, opened: administration.StoreHandle) -> None:
         self._larges += 1

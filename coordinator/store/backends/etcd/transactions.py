@@ -35,25 +35,12 @@ GROUP: Final = WIDTH - 3  # the caller's compares that fit beside the internal o
 COMPARES: Final = 8 * GROUP
 DONE, NOT_DONE = b"1", b"0"
 _INT64: Final = 2**63 - 1
-_RELATIONS: Final = {
-    commands.Relation.EQUAL: "EQUAL",
-    commands.Relation.NOT_EQUAL: "NOT_EQUAL",
-    commands.Relation.LESS: "LESS",
-    commands.Relation.GREATER: "GREATER",
-}
 _FIELDS: Final = {
     commands.Target.CREATE: "create_revision",
     commands.Target.MOD: "mod_revision",
     commands.Target.VERSION: "version",
     commands.Target.VALUE: "value",
     commands.Target.LEASE: "lease",
-}
-_TARGETS: Final = {
-    commands.Target.CREATE: "CREATE",
-    commands.Target.MOD: "MOD",
-    commands.Target.VERSION: "VERSION",
-    commands.Target.VALUE: "VALUE",
-    commands.Target.LEASE: "LEASE",
 }
 
 
@@ -100,7 +87,7 @@ def encode(
             hint="split the transaction into several smaller ones",
         )
     guard = keys.guard_key(location.prefix)
-    internal_compares = [compare_clause(guard, commands.Target.MOD, commands.Relation.EQUAL, location.guard_revision)]
+    internal_compares = [unchanged(guard, location.guard_revision)]
     if premise is not None:
         internal_compares.append(encode_compare(root, commands.compare_mod(premise.key, premise.revision)))
     check_reads = [range_request(guard)]
@@ -207,8 +194,13 @@ def delete_request(key: bytes, end: bytes = b"") -> messages.Message:
 def compare_clause(
     key: bytes, target: commands.Target, relation: commands.Relation, operand: int | bytes
 ) -> messages.Message:
-    fields = {"key": key, "target": _TARGETS[target], "result": _RELATIONS[relation]}
-    return {**fields, _FIELDS[target]: operand}
+    """Return a condition. The store's targets and relations have the names of etcd's."""
+    return {"key": key, "target": target.name, "result": relation.name, _FIELDS[target]: operand}
+
+
+def unchanged(key: bytes, revision: int) -> messages.Message:
+    """Return the condition that an etcd key was last changed at an etcd revision, or is missing if that is 0."""
+    return compare_clause(key, commands.Target.MOD, commands.Relation.EQUAL, revision)
 
 
 def encode_request_number(number: int) -> bytes:

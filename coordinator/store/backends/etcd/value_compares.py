@@ -56,7 +56,7 @@ async def translate(
             translated.append(compare)
         else:
             revision = 0 if stored is None else stored.mod_revision
-            assumptions.append(transactions.compare_clause(key, _Target.MOD, _Relation.EQUAL, revision))
+            assumptions.append(transactions.unchanged(key, revision))
             translated.append(_constant(compare.key, is_true=mvcc.evaluate_compare(item, compare)))
     return Translation(tuple(translated), assumptions)
 

@@ -37,7 +37,7 @@ AGAIN_S: Final = 0.2
 LINE_BYTES: Final = 64 * 1024 * 1024  # a fragment has about 2 MiB
 
 _LOST = (
-    aiohttp.ClientError, TimeoutError, members.NotSentError, members.UnansweredError, members.RefusedError,
+    aiohttp.ClientError, TimeoutError, members.RequestError,
     errors.NoQuorumError, errors.IdentityError, errors.RefusedError, errors.UnauthenticatedError,
 )  # fmt: skip
 """The errors that indicate a broken watch stream. After such an error, the watch opens a new stream."""
