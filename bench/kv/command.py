@@ -126,6 +126,15 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     default=tuple(python_client.ROWS),
     help="Run only this measurement of --python.",
 )
+@click.option(
+    "--store",
+    "stores",
+    type=click.Choice(tuple(python_client.STORES)),
+    multiple=True,
+    default=tuple(python_client.STORES),
+    show_default=True,
+    help="Where Tiercast keeps its data for --python.",
+)
 @click.option("--none", "local_only", is_flag=True, help="Measure only the local watchers.")
 @click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
 def kv(  # noqa: PLR0913 one for each option
@@ -133,10 +142,11 @@ def kv(  # noqa: PLR0913 one for each option
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
     restart_keys: int | None = None, import_keys: int | None = None,
+    stores: Sequence[str] = tuple(python_client.STORES),
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
-        figures = python_client.measure([int(count) for count in members], rows, seconds)
+        figures = python_client.measure([int(count) for count in members], rows, seconds, stores)
         return showing.run(showing.Showing(form, None), figures)
     event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:

@@ -1,7 +1,8 @@
 """Compares Tiercast's Python client with Python clients of a real etcd.
 
 Both systems run at the same time, and the clients take short turns, so that all meet the same conditions. Each figure
-is a median, and each ratio divides Tiercast's median by that of another client in the same run.
+is a median, and each ratio divides Tiercast's median by that of another client in the same run. With the
+store in etcd, one coordinator keeps its data in the very etcd that the other clients use directly.
 """
 
 import asyncio
@@ -87,40 +88,50 @@ ROWS = {
     "put": Row("Put", _repeat("time_puts")),
     "get": Row("Get", _repeat("time_gets")),
     "watch": Row("From a put to a watcher", _time_event, processes=2),
+    "free_lock": Row("Taking and releasing a free lock", _repeat("time_free_locks")),
     "lock": Row("Hand-over of a lock", _time_hand_over, processes=2),
     "writers": Row("Eight writers, per put", _time_writers, processes=WRITERS),
     "concurrent": Row("64 concurrent puts of one asyncio client", _repeat("time_concurrent_puts"), ("aetcd",)),
 }
 
+STORES = {"built-in": tuple(ROWS), "etcd": ("put", "get", "free_lock", "writers")}
+"""The rows that are measured with each of Tiercast's stores."""
 
-def describe_case(client: str, members: int) -> str:
-    return f"Python client {client}, {wording.count(members, 'member')}"
+
+def describe_case(client: str, members: int, store: str = "built-in") -> str:
+    return f"Python client {client}, {wording.count(members, 'member')}" + (
+        ", store in etcd" if store == "etcd" else ""
+    )
 
 
 async def measure(
-    member_counts: Sequence[int], rows: Sequence[str], seconds: float
+    member_counts: Sequence[int], rows: Sequence[str], seconds: float, stores: Sequence[str] = tuple(STORES)
 ) -> AsyncGenerator[showing.Item, None]:
     """Yield the figures of each row, which takes `seconds` for each client. Raises `UsageError` without etcd."""
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
+    if not any(row in STORES[store] for row in rows for store in stores):
+        raise errors.UsageError(f"with the store in etcd, only these rows are measured: {', '.join(STORES['etcd'])}")
     clients = [name for name, module in MODULES.items() if importlib.util.find_spec(module)]
     for name in MODULES.keys() - clients:
         showing.message(f"{name} is not installed, so it is not measured; install tiercast[bench]\n")
-    for members in member_counts:
+    for store, members in itertools.product(stores, member_counts):
+        if not (selected := [row for row in rows if row in STORES[store]]):
+            continue
         async with contextlib.AsyncExitStack() as stack:
             showing.progress(f"starting {wording.count(members, 'member')} of each system")
-            testbed = await _start_testbed(stack, members)
-            if members > 1 and OURS in clients:
+            testbed = await _start_testbed(stack, members, store)
+            if members > 1 and store != "etcd" and OURS in clients:
                 await ROWS["put"].sample(await testbed.start_programs(OURS, 1), time.monotonic() + WARM_UP_S)
-            for row in rows:
-                showing.progress(f"{row}, {wording.count(members, 'member')}")
+            for row in selected:
+                showing.progress(f"{row}, {wording.count(members, 'member')}, {store} store")
                 names = [name for name in clients if name in {OURS, *ROWS[row].peers}]
                 groups = {name: await testbed.start_programs(name, ROWS[row].processes) for name in names}
                 for group in groups.values() if row == "watch" else ():
                     await _open_watch(group)
                 used = load.Used(testbed.list_pids())
                 medians_s = await _take_turns(ROWS[row], groups, seconds)
-                for figure in to_figures(row, members, medians_s, used.foreign()):
+                for figure in to_figures(row, members, medians_s, used.foreign(), store):
                     yield figure
 
 
@@ -136,7 +147,9 @@ async def _take_turns(row: Row, groups: Mapping[str, Programs], seconds: float) 
     return {name: statistics.median(times_s) for name, times_s in samples.items()}
 
 
-def to_figures(row: str, members: int, medians_s: Mapping[str, float], foreign: float) -> list[measures.Measure]:
+def to_figures(
+    row: str, members: int, medians_s: Mapping[str, float], foreign: float, store: str = "built-in"
+) -> list[measures.Measure]:
     """Return each client's median, and Tiercast's median as a multiple of each other one."""
     values = [(name, f"{row}_p50_ms", 1000 * median_s) for name, median_s in medians_s.items()]
     values += [
@@ -147,7 +160,7 @@ def to_figures(row: str, members: int, medians_s: Mapping[str, float], foreign: 
     return [
         measures.Measure(
             bench="kv",
-            case=describe_case(name, members),
+            case=describe_case(name, members, store),
             figure=figure,
             value=round(value, 4),
             foreign=foreign,
@@ -183,8 +196,15 @@ class _Testbed:
         return [*servers, *self._etcd_pids, *(one.pid for group in self._programs.values() for one in group)]
 
 
-async def _start_testbed(stack: contextlib.AsyncExitStack, members: int) -> _Testbed:
-    if members == 1:
+async def _start_testbed(stack: contextlib.AsyncExitStack, members: int, store: str) -> _Testbed:
+    folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
+    peer = etcd.Etcd(folder, members)
+    stack.push_async_callback(peer.close)
+    await peer.start()
+    if store == "etcd":
+        address = f"etcd://{python_program.HOST}:{await asyncio.to_thread(peer.find_leader_port)}/tiercast"
+        world = await stack.enter_async_context(systems.ours("--store", address))
+    elif members == 1:
         world = await stack.enter_async_context(systems.ours())
     else:
         systems.check_extra()
@@ -192,8 +212,4 @@ async def _start_testbed(stack: contextlib.AsyncExitStack, members: int) -> _Tes
 
         world = stack.enter_context(cluster.World(failover.PLACES))
         await asyncio.to_thread(failover.start_three_coordinators, world)
-    folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
-    peer = etcd.Etcd(folder, members)
-    stack.push_async_callback(peer.close)
-    await peer.start()
     return _Testbed(stack, world, peer.pids, await asyncio.to_thread(peer.find_leader_port))

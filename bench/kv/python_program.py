@@ -152,6 +152,13 @@ class Requests:
 
         return await _time_calls(get, until)
 
+    async def time_free_locks(self, until: float) -> list[float]:
+        async def acquire_and_release() -> None:
+            await self._client.acquire()
+            await self._client.release()
+
+        return await _time_calls(acquire_and_release, until)
+
     async def time_concurrent_puts(self, until: float) -> list[float]:
         def put_all() -> Awaitable[object]:
             keys = itertools.islice(self._keys, CONCURRENT_PUTS)

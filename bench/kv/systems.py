@@ -80,16 +80,16 @@ def _pids(running: cluster.World) -> list[int]:
 
 
 @contextlib.asynccontextmanager
-async def ours() -> AsyncIterator[cluster.World]:
+async def ours(*init_options: str) -> AsyncIterator[cluster.World]:
     """Run one Tiercast server with an active document."""
     with cluster.World({"c1": C1}) as running:
-        await asyncio.to_thread(begin, running)
+        await asyncio.to_thread(begin, running, *init_options)
         yield running
 
 
-def begin(running: cluster.World) -> None:
+def begin(running: cluster.World, *init_options: str) -> None:
     words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
-    succeed(running, "server", "init", *words, "--dir", str(running.directory("c1")))
+    succeed(running, "server", "init", *words, *init_options, "--dir", str(running.directory("c1")))
     running.start("c1")
     document = running.root / "system.yaml"
     document.write_text(DOCUMENT, encoding="utf-8")

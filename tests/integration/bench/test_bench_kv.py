@@ -82,16 +82,19 @@ def test_all_local_watchers_are_notified() -> None:
 
 @pytest.mark.etcd
 def test_the_python_clients_are_compared_in_one_run() -> None:
-    rows = [f"--row={row}" for row in ("get", "watch", "lock", "concurrent")]
+    rows = [f"--row={row}" for row in ("get", "watch", "free_lock", "lock", "concurrent")]
     command = [installation.command(), "bench", "kv", "--python", "--members=1"]
     result = subprocess.run(
         [*command, *rows, "--seconds=0.1", "-o", "json"], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
     values = {(one.case, one.figure): one.value for one in saved.of(result.stdout.splitlines(), "kv").figures}
-    for row, peer in (("get", "etcd3"), ("watch", "etcd3"), ("lock", "etcd3"), ("concurrent", "aetcd")):
-        ours, theirs = (values[python_client.describe_case(name, 1), f"{row}_p50_ms"] for name in ("tiercast", peer))
-        ratio = values[python_client.describe_case(f"tiercast against {peer}", 1), f"{row}_ratio"]
+    expected = [(row, "etcd3", "built-in") for row in ("get", "watch", "free_lock", "lock")]
+    expected += [("concurrent", "aetcd", "built-in"), ("get", "etcd3", "etcd"), ("free_lock", "etcd3", "etcd")]
+    for row, peer, store in expected:
+        cases = [python_client.describe_case(name, 1, store) for name in ("tiercast", peer, f"tiercast against {peer}")]
+        ours, theirs = (values[case, f"{row}_p50_ms"] for case in cases[:2])
+        ratio = values[cases[2], f"{row}_ratio"]
         assert min(ours, theirs) > 0
         assert ratio == pytest.approx(ours / theirs, rel=0.01)
 
