@@ -83,13 +83,13 @@ async def stock_store(directory: pathlib.Path) -> AsyncIterator[port.Store]:
         yield opened
 
 
-def etcd_store(members: int) -> Opening:
+def etcd_store(members: int, *, grpc: bool) -> Opening:
     """Open a store under its own prefix in the etcd cluster that these tests share."""
 
     @contextlib.asynccontextmanager
     async def opening(_directory: pathlib.Path) -> AsyncIterator[port.Store]:
         cluster = etcd_cluster.shared(members)
-        async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
+        async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}", grpc=grpc) as opened:
             yield opened
 
     return opening
@@ -102,6 +102,6 @@ BACKENDS: Final[Mapping[str, Backend]] = {
     # As a single member without faults, this backend passes every test. `defects` lists the guarantees that it breaks
     # otherwise.
     "pysyncobj": Backend(stock_store),
-    "etcd": Backend(etcd_store(1), (pytest.mark.etcd,)),
-    "etcd of three": Backend(etcd_store(3), (pytest.mark.etcd,)),
+    "etcd": Backend(etcd_store(1, grpc=True), (pytest.mark.etcd,)),
+    "etcd of three": Backend(etcd_store(3, grpc=False), (pytest.mark.etcd,)),
 }

@@ -177,13 +177,15 @@ class Cluster:
         return access.Access(access.Address(endpoints, prefix), self.ca_pem, user, password)
 
     async def store(
-        self, prefix: str, cluster: str = "c1", *, patience_s: float = START_S, **more: str
+        self, prefix: str, cluster: str = "c1", *, patience_s: float = START_S, grpc: bool = True, **more: str
     ) -> etcd.EtcdStore:
         """Open the store below the prefix, and create it if there is none.
 
         The opening may take `patience_s` longer than the product allows. Later calls have the usual timeouts.
         """
         made = etcd.EtcdStore(self.access(prefix, **more), names.ClusterId(cluster), CLOCK, RANDOM, create=True)
+        if grpc:
+            made.gateway.enable_grpc()
         try:
             with patient(made, patience_s):
                 await made.ensure_connected()

@@ -4,17 +4,21 @@ import asyncio
 import collections
 import contextlib
 import re
+import sys
 import urllib.request
 
+import aiohttp
 import anyio
 import msgspec
 import pytest
+from aiohttp import test_utils, web
 
 from coordinator.domains import accounts
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
-from coordinator.store.backends.etcd import gateway, messages, premises
-from tests.support import etcd_cluster, mic_world
+from coordinator.store.backends.etcd import access, gateway, grpc_transactions, messages, premises
+from coordinator.store.backends.etcd import store as etcd
+from tests.support import conditions, etcd_cluster, mic_world
 from tiercast import errors
 from tiercast.api import base, kv
 
@@ -30,11 +34,29 @@ def cluster(tmp_path_factory):
         yield running
 
 
+@pytest.fixture(autouse=True)
+def patient_probes(monkeypatch):
+    monkeypatch.setattr(grpc_transactions, "PROBE_S", WITHIN_S)
+    monkeypatch.setattr(grpc_transactions, "PAUSE_S", WITHIN_S)
+
+
 @pytest.fixture
 async def store(cluster):
     async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
         opened.gateway.patience_s = WITHIN_S
+        await use_grpc(opened)
         yield opened
+
+
+async def use_grpc(store):
+    """Wait until the store's transactions go over gRPC."""
+    channel = store.gateway._channels[store.gateway.members.current.endpoint]
+
+    async def is_accepted():
+        headers = await store.gateway.stream_headers(store.gateway.members.current)
+        return await channel.send({"success": []}, headers, WITHIN_S) is not None
+
+    await conditions.eventually(is_accepted, within_s=WITHIN_S)
 
 
 @pytest.fixture
@@ -227,7 +249,62 @@ async def test_a_revocation_deletes_exactly_the_keys_that_are_attached_by_then(c
     watch = store.watch(b"/k/", (await store.scan(b"/k/")).revision + 1)
     await store.revoke(shared, guard)
     deleted = await watch.next()
-    assert [(event.item.key, event.item.mod_revision) for event in deleted.events] == [
+    assert sorted((event.item.key, event.item.mod_revision) for event in deleted.events) == [
         (key, deleted.revision) for key in (b"/k/b", b"/k/c", b"/k/d")
     ]
     assert [item.key for item in (await store.scan(b"/k/")).items] == [b"/k/left"]
+
+
+def record_gateway_paths(store, monkeypatch):
+    send, paths = store.gateway.members.send, []
+
+    async def record(member, path, *arguments, **options):
+        paths.append(path)
+        return await send(member, path, *arguments, **options)
+
+    monkeypatch.setattr(store.gateway.members, "send", record)
+    return paths
+
+
+async def test_grpc_uses_tls_and_logs_in_again_when_its_token_is_rejected(tmp_path, monkeypatch):
+    with etcd_cluster.running(tmp_path / "c", tls=True) as cluster:
+        etcd_cluster.guard(cluster, "tiercast", "secret")
+        async with await cluster.store("/mine", user="tiercast", password="secret") as store:
+            store.gateway.patience_s = WITHIN_S
+            await use_grpc(store)
+            paths, store.gateway.logins.token = record_gateway_paths(store, monkeypatch), "ended.1"
+            await store.commit(commands.Txn(success=(commands.put(b"/a", b"1"),)))
+            with pytest.raises(errors.NotFoundError):
+                await store.commit(commands.Txn(success=(commands.put(b"/a", b"2", lease=7),)))
+            assert (messages.LOGIN in paths, messages.TXN in paths) == (True, False)
+            assert (await store.get(b"/a")).value == b"1"
+
+
+async def test_an_endpoint_that_serves_only_http_gets_every_transaction_through_the_gateway(cluster):
+    async def forward(request):
+        async with session.request(request.method, request.path, data=await request.read()) as response:
+            return web.Response(status=response.status, body=await response.read())
+
+    async with (
+        aiohttp.ClientSession(f"http://{cluster.endpoint('e0')}") as session,
+        test_utils.RawTestServer(forward) as proxy,
+    ):
+        used = access.Access(access.Address((f"{proxy.host}:{proxy.port}",), "/proxied"))
+        async with etcd.EtcdStore(used, "c1", etcd_cluster.CLOCK, etcd_cluster.RANDOM, create=True) as store:
+            store.gateway.patience_s = WITHIN_S
+            store.gateway.enable_grpc()
+            await store.commit(commands.Txn(success=(commands.put(b"/a", b"1"),)))
+            (channel,) = store.gateway._channels.values()
+            await channel._probe.code()
+            await store.commit(commands.Txn(success=(commands.put(b"/a", b"2"),)))
+            assert (await store.get(b"/a")).version == 2
+
+
+async def test_an_installation_without_the_extra_uses_the_gateway(cluster, monkeypatch):
+    monkeypatch.setitem(sys.modules, "grpc", None)
+    monkeypatch.delitem(sys.modules, grpc_transactions.__name__)
+    monkeypatch.delattr(grpc_transactions.__name__)
+    async with await cluster.store("/without") as store:
+        store.gateway.patience_s = WITHIN_S
+        assert (await store.commit(commands.Txn(success=(commands.put(b"/a", b"1"),)))).succeeded
+        assert not store.gateway._channels

@@ -10,11 +10,14 @@ Invariants:
 import asyncio
 import contextlib
 import enum
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from coordinator import effects
 from coordinator.store.backends.etcd import access, keys, latency, logins, members, messages, refusals
 from tiercast import errors
+
+if TYPE_CHECKING:
+    from coordinator.store.backends.etcd import grpc_transactions
 
 CALL_S: Final = 1.8  # deadline of the whole call: a missing quorum must be reported within two seconds
 TURN_S: Final = 0.8  # timeout for one member, if other members are available
@@ -63,6 +66,15 @@ class Gateway:
         self.latency: latency.Latency | None = None
         """If set, etcd's response times are measured, and the timeouts grow while etcd is slow."""
         self._probing: asyncio.Task[None] | None = None
+        self._channels: dict[str, grpc_transactions.Channel] = {}
+
+    def enable_grpc(self) -> None:
+        """Send small transactions over gRPC from now on, if the extra is installed and the endpoint serves gRPC."""
+        with contextlib.suppress(ImportError):
+            from coordinator.store.backends.etcd import grpc_transactions  # noqa: PLC0415 it needs an extra
+
+            endpoints = self.access.address.endpoints
+            self._channels = self._channels or {one: grpc_transactions.Channel(self.access, one) for one in endpoints}
 
     @property
     def slow_s(self) -> float:
@@ -124,15 +136,13 @@ class Gateway:
         rejection as `done`. If one attempt gets no response and a retry then fails with `done`, the call raises
         `AlreadyAppliedError`.
         """
-        body = messages.encode(message)
-        call = _Call(self, sending, len(body) / BYTES_A_SECOND)
-        call.done = done
+        call = _Call(self, sending, messages.encode(message), done)
         while True:
             if self.over is not None:
                 raise self.over
             member = self.members.current
             try:
-                return await self._send_request(call, member, path, body, answer)
+                return await self._send_request(call, member, path, message, answer)
             except members.NotSentError as error:
                 call.record_unusable(member, error.error)
             except members.UnansweredError as error:
@@ -145,15 +155,20 @@ class Gateway:
             self.members.mark_failed(member)
             await call.wait_before_retry()
 
-    async def _send_request(self, call: "_Call", member: members.Member, path: str, body: bytes, answer: type[A]) -> A:
+    async def _send_request(
+        self, call: "_Call", member: members.Member, path: str, message: messages.Message, answer: type[A]
+    ) -> A:
         call.sent = False
         if not member.known:
             await self._check(call, member)
         headers = await self.headers(call, member)
         before, call.sent, begun = self._newest, True, self.clock.monotonic()
-        value = await self.members.request(member, path, body, answer, headers=headers, limit_s=call.attempt_timeout_s)
+        channel = self._channels.get(member.endpoint) if answer is messages.Txn else None
+        limit_s = call.attempt_timeout_s
+        if channel is None or (value := cast("A | None", await channel.send(message, headers, limit_s))) is None:
+            value = await self.members.request(member, path, call.body, answer, headers=headers, limit_s=limit_s)
         self.doubtful = False
-        self._record_latency(begun, body)
+        self._record_latency(begun, call.body)
         header = getattr(value, "header", None)
         if path in {messages.RANGE, messages.TXN} and isinstance(header, messages.Header):
             self._check_no_data_loss(before, header, member)
@@ -174,11 +189,7 @@ class Gateway:
                 text = f"etcd at {member.endpoint} is not responding"
                 raise members.NotSentError(errors.NoQuorumError(text))
             await self.members.probe(member, call.attempt_timeout_s)
-            guard = {
-                "key": keys.guard_key(self.access.address.prefix),
-                "keys_only": True,
-                "serializable": True,
-            }
+            guard = {"key": keys.guard_key(self.access.address.prefix), "keys_only": True, "serializable": True}
             headers = await self.headers(call, member)
             try:
                 answer = await self.members.request(
@@ -271,6 +282,8 @@ class Gateway:
         if self._probing is not None:
             self._probing.cancel()
             await asyncio.wait((self._probing,))
+        while self._channels:
+            await self._channels.popitem()[1].close()
         await self.logins.close()
         await self.members.close()
 
@@ -278,17 +291,18 @@ class Gateway:
 class _Call:
     """Tracks the deadline and the retries of one call to etcd."""
 
-    def __init__(self, gateway: Gateway, sending: RetryMode, more_s: float = 0.0) -> None:
+    def __init__(
+        self, gateway: Gateway, sending: RetryMode, body: bytes = b"", done: type[errors.TiercastError] | None = None
+    ) -> None:
         self._gateway = gateway
         self._sending = sending
-        self._more_s = more_s
-        self._until = gateway.clock.monotonic() + gateway.call_timeout_s + more_s
+        self.body, self.done, self._more_s = body, done, len(body) / BYTES_A_SECOND
+        self._until = gateway.clock.monotonic() + gateway.call_timeout_s + self._more_s
         self._earlier_logins_s = gateway.logins.waited_s
         self.last: errors.TiercastError = _NOT_SENT
         self.sent = False
         self.may_have_executed = False
         """Whether a member may already have executed the request."""
-        self.done: type[errors.TiercastError] | None = None
         self._unusable_endpoints: set[str] = set()
 
     @property

@@ -131,8 +131,9 @@ class EtcdStore:
 
     def start_serving(self) -> None:
         """Prepare the store for a coordinator, which runs for long and has many watches. From now on, the timeouts
-        adapt to etcd's speed, and the watches share one stream.
+        adapt to etcd's speed, small transactions use gRPC, and the watches share one stream.
         """
+        self.gateway.enable_grpc()
         self.gateway.latency = self.gateway.latency or latency.Latency()
         open_shared = functools.partial(watcher.EtcdWatch, self, b"", is_shared=True)
         self._shared = shared_watches.SharedWatches(open_shared, self._open_stream, self.gateway.clock)
