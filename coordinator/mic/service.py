@@ -171,7 +171,7 @@ class Mic:
         self._wake = anyio.Event()
         self._drained = anyio.Event()
         self._reception = authentication.Authenticator(ctx)
-        self._presuming = ctx.store if isinstance(ctx.store, port.Presuming) else None
+        self._external = ctx.store if isinstance(ctx.store, port.External) else None
         self.write_keys: Callable[[key_messages.Write], Awaitable[key_messages.Written]] | None = None
         """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
@@ -427,7 +427,7 @@ class Mic:
             return answer
 
         try:
-            store = self._presuming if may_presume and verb in _PRESUMING else None
+            store = self._external if may_presume and verb in _PRESUMING else None
             if store is not None and (key := accounts.key_of_credentials(call.token)):
                 return await store.run_presuming(key, attempt)
             return await attempt()

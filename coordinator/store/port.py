@@ -236,18 +236,6 @@ class Paging(Protocol):
         ...
 
 
-@runtime_checkable
-class Presuming(Protocol):
-    """The additional interface of a store for which every read is a request over the network."""
-
-    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
-        """Return the result of `act`, for which `get(key)` may return a remembered item. The first scan or transaction
-        of `act` checks that item. If the key has changed, nothing is written, and `act` runs again with the new item.
-        `act` must therefore have no other effect that matters before then.
-        """
-        ...
-
-
 class Space(msgspec.Struct, frozen=True):
     """The size of an external store's database. The store rejects all writes once the file reaches the quota."""
 
@@ -259,7 +247,7 @@ class Space(msgspec.Struct, frozen=True):
 
 @runtime_checkable
 class External(Protocol):
-    """The additional interface of a store that runs outside Tiercast. It does no I/O."""
+    """The additional interface of a store that runs outside Tiercast."""
 
     @property
     def space(self) -> Space | None:
@@ -274,6 +262,13 @@ class External(Protocol):
     def advance_watches(self) -> None:
         """Make the leader's watches soon reach the store's current revision, which other applications raise too.
         The next call of `Lineage.lost` does that with a write, so it also checks the store itself.
+        """
+        ...
+
+    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+        """Return the result of `act`, for which `get(key)` may return a remembered item. The first scan or transaction
+        of `act` checks that item. If the key has changed, nothing is written, and `act` runs again with the new item.
+        `act` must therefore have no other effect that matters before then.
         """
         ...
 

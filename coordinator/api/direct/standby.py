@@ -72,7 +72,7 @@ class Standby:
 
     def __init__(self, store: port.Store, clock: effects.Clock) -> None:
         self.store = store
-        self._presuming = store if isinstance(store, port.Presuming) else None
+        self._external = store if isinstance(store, port.External) else None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self.ceilings = ceilings.Ceilings()
@@ -90,8 +90,8 @@ class Standby:
 
     async def respond(self, verb: str, call: base.Call) -> msgspec.Struct:
         if verb == base.Verb.KV_GET:
-            if self._presuming is not None and (key := accounts.key_of_credentials(call.token)):
-                return await self._presuming.run_presuming(key, lambda: self._get(call))
+            if self._external is not None and (key := accounts.key_of_credentials(call.token)):
+                return await self._external.run_presuming(key, lambda: self._get(call))
             return await self._get(call)
         if verb == base.Verb.KV_WATCH:
             access = await self._authorize(call, base.Verb.KV_WATCH)

@@ -45,6 +45,7 @@ TRIES = 8  # attempts for a transaction whose keys other clients change concurre
 LOCAL_WRITES = 256  # concurrent writes without request ids; a change of the configuration may have to wait for them
 MARKER_TTL_S = request_records.TTL_S
 MARKER_RENEWED_S = request_records.LEASE_USED_S
+SETTLE_EVERY = 16  # requests between two deletions of their results from etcd, where each deletion costs time
 CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed
 _NO_ENTRY: tuple[tuple[commands.Put, ...], history_recorder.Growth] = (), quota.NO_GROWTH
@@ -94,6 +95,7 @@ class Keyspace:
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
+        self._is_external = isinstance(store, port.External)
         self.usage = quota.Usage(store, clock, held.term)
         self.history = self.usage.history
         self.schemas = checking.Schemas()
@@ -334,14 +336,14 @@ class Keyspace:
         In etcd, the condition would cost a request and still not be atomic. A deposed coordinator therefore gets a
         lease there, which expires unused, because the transaction that would attach the first key fails.
         """
-        guard = () if isinstance(self.store, port.External) else (self._leadership.guard,)
+        guard = () if self._is_external else (self._leadership.guard,)
         return await self._await_as_leader(self.store.grant(ttl_s, guard))
 
     def known_lease(self, lease: int) -> records.UserLease | None:
         """Return a record of a user's lease if that spares a request to etcd. The lease may have just ended, so the
         caller's next command must fail in that case.
         """
-        return self.leases.record(lease) if self.replica is None else None
+        return self.leases.record(lease) if self._is_external else None
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
@@ -431,12 +433,11 @@ class Keyspace:
         failure: Sequence[commands.Operation],
     ) -> port.TxnResult:
         """Commit a transaction, retrying with the same request id until the outcome is known."""
+        parts = (self._leadership.guard, *compare), tuple(success), tuple(failure)
         if not self._can_lose_results:
             if not self._leadership.left_s:
                 raise self._failure_error(doubtful=False)
-            return await self.store.commit(
-                commands.Txn((self._leadership.guard, *compare), tuple(success), tuple(failure))
-            )
+            return await self.store.commit(commands.Txn(*parts))
         if not self._session:
             self._session = await self.store.open_session()
         self._number += 1
@@ -446,10 +447,9 @@ class Keyspace:
             for attempt in range(leadership.TRIES):
                 if not self._leadership.left_s:
                     raise self._failure_error(doubtful=attempt > 0)
-                request = commands.RequestId(session, number, min(self._in_flight))
-                txn = commands.Txn((self._leadership.guard, *compare), tuple(success), tuple(failure), request)
+                settled = 0 if self._is_external and number % SETTLE_EVERY else min(self._in_flight)
                 try:
-                    return await self.store.commit(txn)
+                    return await self.store.commit(commands.Txn(*parts, commands.RequestId(session, number, settled)))
                 except errors.UnknownOutcomeError:
                     await anyio.sleep(leadership.RETRY_S * min(attempt, 1))
                 except errors.TiercastError:

@@ -114,11 +114,8 @@ class WriteCounterTracker:
         read it.
         """
         self.due = False  # any later write needs another increment
-        new_mark, key, guard = (
-            self._mark.incremented_by(self._writer),
-            location.keys.counter_key,
-            keys.guard_key(location.prefix),
-        )
+        new_mark = self._mark.incremented_by(self._writer)
+        key, guard = location.keys.counter_key, keys.guard_key(location.prefix)
         request = {
             "compare": [
                 transactions.unchanged(guard, location.guard_revision),

@@ -8,7 +8,7 @@ import contextvars
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from coordinator.store import port
+from coordinator.store import commands, port
 from tiercast import errors
 
 R = TypeVar("R")
@@ -26,9 +26,9 @@ class ChangedError(errors.BusyError):
 class Premise:
     def __init__(self, key: bytes, item: port.KeyValue | None, *, is_pending: bool) -> None:
         self.key, self.item = key, item
-        self.revision = 0 if item is None else item.mod_revision
+        self.condition = commands.compare_mod(key, 0 if item is None else item.mod_revision)
         self.is_pending = is_pending
-        """Whether etcd has yet to confirm that the key was last changed at `revision`."""
+        """Whether etcd has yet to confirm `condition`."""
         self.has_ended = False
         """Ends the premise for the tasks that have inherited it, which may outlive the request."""
 
@@ -53,7 +53,7 @@ class Premises:
         self._items: dict[bytes, port.KeyValue] = {}
 
     async def run(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
-        """Implement `port.Presuming.run_presuming`."""
+        """Implement `port.External.run_presuming`."""
         if (known := self._items.get(key)) is None:
             item = await self._refresh(key)
         else:

@@ -145,7 +145,7 @@ class Reader:
     async def _range_on_premise(self, request: messages.Message) -> messages.Range:
         if (premise := premises.pending()) is None:
             return await self._range(request)
-        unchanged = transactions.encode_compare(self._root, commands.compare_mod(premise.key, premise.revision))
+        unchanged = transactions.encode_compare(self._root, premise.condition)
         txn = {"compare": [unchanged], "success": [{"request_range": request}]}
         answer = await self._gateway.call(messages.TXN, txn, messages.Txn)  # etcd serves it like a linearizable range
         if not answer.succeeded:

@@ -401,10 +401,8 @@ class EtcdStore:
         etcd rejects a repetition of the request with the error type `done`. On a retry, that error shows that an
         earlier attempt succeeded, so the call returns normally.
         """
-        try:
+        with contextlib.suppress(gateway.AlreadyAppliedError):
             await self.gateway.call(path, request, messages.HeaderResponse, gateway.RetryMode.REPEATABLE, done)
-        except gateway.AlreadyAppliedError:
-            return
 
     def _random_id(self) -> int:
         return int(self._random.token(ID_BYTES), 16) or 1
@@ -449,22 +447,18 @@ class EtcdStore:
             alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
             return msgspec.structs.replace(store_status, alarms=alarms, space=self.space)
         except errors.TiercastError as error:
+            revision = self.gateway.revision
             return port.StoreStatus(
                 backend="etcd",
                 members=(),
                 leader=None,
-                revision=self._last_revision,
+                revision=revision if self._opened is None else self._opened.root.store_revision(revision),
                 compacted=self._compacted,
                 size_bytes=0,
                 keys=0,
                 shared=True,
                 alarms=(error.message,),
             )
-
-    @property
-    def _last_revision(self) -> int:
-        revision = self.gateway.revision
-        return revision if self._opened is None else self._opened.root.store_revision(revision)
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
         return (await self.status()).members

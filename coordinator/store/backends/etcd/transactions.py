@@ -89,7 +89,7 @@ def encode(
     guard = keys.guard_key(location.prefix)
     internal_compares = [unchanged(guard, location.guard_revision)]
     if premise is not None:
-        internal_compares.append(encode_compare(root, commands.compare_mod(premise.key, premise.revision)))
+        internal_compares.append(encode_compare(root, premise.condition))
     check_reads = [range_request(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
@@ -106,7 +106,7 @@ def encode(
             )
         )
         check_reads += [range_request(session), range_request(record)]
-        before = [_delete_obsolete_results_op(root, request)]
+        before = [_delete_obsolete_results_op(root, request)] if request.settled else []
         records = [[put_request(record, DONE)], [put_request(record, NOT_DONE)]]
     clauses = [encode_compare(root, item) for item in txn.compare]
     groups = _group_compares(clauses) or [[]]
@@ -339,7 +339,7 @@ def _caller_operation_results(
     answer: messages.Txn, txn: commands.Txn, count: int
 ) -> tuple[messages.OperationResponse, ...]:
     """Return the results of the caller's operations, without the bookkeeping operations before and after them."""
-    own = answer.responses if txn.request is None else answer.responses[1:]
+    own = answer.responses[1:] if txn.request is not None and txn.request.settled else answer.responses
     first = 0 if txn.request is None else 1
     return tuple(_flatten(own)[first : first + count])
 

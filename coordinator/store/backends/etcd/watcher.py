@@ -59,9 +59,7 @@ class EtcdWatch:
     def __init__(
         self, owner: Owner, prefix: bytes, from_revision: int, *, exact: bool = False, is_shared: bool = False
     ) -> None:
-        """A stream that `is_shared` advances with the store's bookkeeping keys too, and its resets contain at most one
-        key.
-        """
+        """A stream that `is_shared` advances with the write counter too, and its resets contain at most one key."""
         self._owner = owner
         self._is_shared = is_shared
         self._prefix = prefix
@@ -227,7 +225,7 @@ class EtcdWatch:
         self._may_be_behind = False
         request = {
             "key": root.to_etcd_key(self._prefix),
-            "range_end": commands.prefix_end(root.all) if self._is_shared else root.range_end(self._end),
+            "range_end": root.counter_key + b"\0" if self._is_shared else root.range_end(self._end),
             "start_revision": root.etcd_revision(self._seen + 1),
             "fragment": bool(self._caught_up_at) or not self._is_shared,
             "progress_notify": True,
@@ -256,7 +254,7 @@ class _Stream:
         self._gateway = through
         self._buffer = bytearray()
         self._held: list[messages.Change] = []
-        """The buffered changes of a revision whose remaining changes may arrive in a later fragment."""
+        """The changes that wait for further fragments of their revision, or for messages that are already buffered."""
         self.compacted = 0
         """The oldest revision that etcd still has, if the requested one was compacted."""
         self.idle_at = 0
@@ -282,6 +280,8 @@ class _Stream:
         if not (watch_line.result.events or watch_line.result.created or self._held):
             self.idle_at = watch_line.result.header.revision
         self._held += watch_line.result.events
+        if b"\n" in self._buffer:  # with one batch for each message, concurrent writers would outrun the stream
+            return []
         if not watch_line.result.fragment:
             complete, self._held = self._held, []
             return complete

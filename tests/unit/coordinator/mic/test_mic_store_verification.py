@@ -19,6 +19,9 @@ class ExternalStore(mic_world.Store):
     def advance_watches(self):
         pass
 
+    async def run_presuming(self, _key, act):
+        return await act()
+
     def point(self):
         return None
 
