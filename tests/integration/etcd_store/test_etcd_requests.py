@@ -129,9 +129,9 @@ async def test_a_put_and_a_get_take_one_request_and_a_free_lock_takes_six(cluste
         found = await api.ok(V.KV_GET, kv.Range(key="a"))
     assert (put, get, found["items"][0]["value"]) == ({"Txn": 1}, {"Txn": 1}, "second")
 
-    await api.ok(V.KV_REVOKE, kv.LeaseAsked(lease=await api.take_lock()))  # it saves the lease clock
+    await api.ok(V.KV_REVOKE, {"lease": await api.take_lock()})  # it saves the lease clock
     with counted(cluster) as lock:
-        await api.ok(V.KV_REVOKE, kv.LeaseAsked(lease=await api.take_lock()))
+        await api.ok(V.KV_REVOKE, {"lease": await api.take_lock()})
     assert lock == {"LeaseGrant": 1, "Txn": 4, "LeaseRevoke": 1}
     assert await api.user_keys() == {b"/kv/a": b"second"}
 
@@ -152,7 +152,7 @@ REQUESTS = {
         ),
     ),
     "grant": lambda _lease: (V.KV_GRANT, kv.Grant(ttl_s=10)),
-    "revoke": lambda lease: (V.KV_REVOKE, kv.LeaseAsked(lease=lease)),
+    "revoke": lambda lease: (V.KV_REVOKE, {"lease": lease}),
 }
 
 
@@ -208,7 +208,7 @@ async def test_a_write_whose_response_is_lost_is_reported_as_done_although_its_t
     assert (item.version, item.mod_revision, await store.get(api.token_key)) == (1, done["revision"], None)
 
 
-async def test_a_premise_fits_beside_the_most_conditions_and_ends_with_its_request(store):
+async def test_a_premise_fits_into_a_transaction_with_many_conditions_and_ends_with_its_request(store):
     await store.commit(commands.Txn(success=(commands.put(b"/token", b"1"),)))
     absent = tuple(commands.compare_absent(b"/c/%d" % number) for number in range(400))
     puts = tuple(commands.put(b"/c/%d" % number, b"") for number in range(400))
