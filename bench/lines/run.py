@@ -147,8 +147,7 @@ async def _started(
             await running.use(model.Line(round_trip_s))
             await system.start(order, running.stand)
             await running.stand.settle()
-            for _ in range(propagation_run.FULL_WARM_UP):
-                await running.publish()
+            await running.publish()  # the base of the deltas
             yield running
         finally:
             await asyncio.shield(running.stand.end())
@@ -161,6 +160,8 @@ async def _measure(settings: Settings, system: running_system.System) -> AsyncGe
     loopback_ms = 0.0
     for round_trip_s, similar in itertools.groupby(lines, key=lambda line: line.round_trip_s):
         async with _started(settings, system, round_trip_s) as running:
+            for _ in range(propagation_run.FULL_WARM_UP - 1):  # the start has published one
+                await running.publish()
             for line in similar:
                 await running.use(line)
                 watch = cpu_load.Watch().begin(running.stand)
