@@ -230,6 +230,7 @@ async def test_repeated_request_is_applied_once(store: port.Store) -> None:
         await store.commit(foreign)
 
 
+@pytest.mark.alone  # the key must be written and read within the lease's TTL
 async def test_lease_expires_with_its_keys_unless_it_is_kept_alive(store: port.Store) -> None:
     lease = await store.grant(3.0)
     await store.commit(txn(commands.put(b"/leased", b"", lease=lease)))

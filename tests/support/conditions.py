@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 EFFECT_S = 60.0
 POLL_S = 0.001
+LONGEST_EXTRA_PAUSE_S = 1.0
 _STOPPED = frozenset("TtDZX")
 _ACCEPTS = 0x10000  # __SO_ACCEPTCON
 _Result = TypeVar("_Result")
@@ -38,9 +39,12 @@ def until(
 ) -> _Result:
     """Return the first true result of `condition`, or raise `NotReachedError`. An error of a type in `ignoring`
     counts as a false result.
+
+    A condition that runs a command would occupy a whole core, so a pause lasts at least as long as the check before it.
     """
     deadline, last = time.monotonic() + within_s, None
     while True:
+        started = time.monotonic()
         try:
             if result := condition():
                 return result
@@ -48,7 +52,7 @@ def until(
             last = error
         if time.monotonic() > deadline:
             raise NotReachedError(what or repr(condition), within_s, last)
-        time.sleep(pause_s)
+        time.sleep(max(pause_s, min(time.monotonic() - started, LONGEST_EXTRA_PAUSE_S)))
 
 
 async def eventually(
