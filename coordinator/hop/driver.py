@@ -493,13 +493,19 @@ class Driver:
             _add_counters(total, connection.counters)
         return total
 
-    async def close(self, reason: str) -> None:
-        """Close all listeners and connections, and cancel pending connection attempts and timers."""
+    def begin_closing(self, reason: str) -> None:
+        """Stop the state machine, and free the ports. `close` must follow."""
         self._closed = True
         if self._env.own is not None:
             self._env.own.unwatch_ca_retirement(self._close_untrusted)
         if self._timer is not None:
             self._timer.cancel()
+        for server in self._servers:
+            server.begin_closing(reason)
+
+    async def close(self, reason: str) -> None:
+        """Close all listeners and connections, and cancel pending connection attempts and timers."""
+        self.begin_closing(reason)
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -115,15 +115,18 @@ class Server:
         """Return the number of unauthenticated connections."""
         return len(self._unknown)
 
-    async def close(self, reason: str) -> None:
-        """Stop accepting, close every connection, and wait until all are closed. A second call has no effect."""
+    def begin_closing(self, reason: str) -> None:
+        """Free the port, and begin to close every connection. A second call has no effect."""
         if self._closing is None:
             self._closing = reason
             self._stop_listening()
         for item in list(self._links):
             item.close(reason)
-        handlers = list(self._handlers)
-        if handlers:
+
+    async def close(self, reason: str) -> None:
+        """Like `begin_closing`, and wait until all connections are closed."""
+        self.begin_closing(reason)
+        if handlers := list(self._handlers):
             _done, late = await asyncio.wait(handlers, timeout=2 * link.CLOSE_S)
             for task in late:
                 task.cancel()

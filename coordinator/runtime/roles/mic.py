@@ -416,7 +416,7 @@ class MicRole:
         distributor = await self._move.interim_publisher(self._passing)
         if distributor is self._passing:
             return
-        await self._stop_listening("the store has moved")
+        await self._stop_listening("the store has moved", waits=False)
         if distributor is not None:
             move_driver = driver.Driver(
                 distributor.machine, self._local_state.driver_env(self._context), distributor.perform
@@ -507,7 +507,7 @@ class MicRole:
         await catalogue.load_records(served.ctx, self._artifacts.artifact_cache)
         backups = pathlib.Path(context.server_directory, export.DIRECTORY)
         await export.enable_backups(served.ctx, export.Source(local_state.root, backups, store.snapshot))
-        await self._stop_listening("this coordinator is becoming the leader", keeps_etcd_port=True)
+        await self._stop_listening("this coordinator is becoming the leader", keeps_etcd_port=True, waits=False)
         self._move.copies.active = True
         self._move.copies.rejoin = functools.partial(member_details.describe, served.ctx, local_state.root)
         leader_driver = driver.Driver(served.machine, local_state.driver_env(context), served.perform)
@@ -607,7 +607,8 @@ class MicRole:
             )
         return self._running.mic.ctx
 
-    async def _stop_listening(self, reason: str, *, keeps_etcd_port: bool = False) -> None:
+    async def _stop_listening(self, reason: str, *, keeps_etcd_port: bool = False, waits: bool = True) -> None:
+        """Close the listeners. `waits` waits for their connections too, which takes seconds if a peer is silent."""
         direct, self._direct, self._reads = self._direct, None, None
         if direct is not None:
             await direct.close()
@@ -617,10 +618,13 @@ class MicRole:
         self._move.copies.disconnect_all()
         if self._artifacts is not None:
             self._artifacts.service.close_connections()
-        if self._driver is not None:
+        if self._driver is not None and waits:
             with anyio.CancelScope(shield=True):
                 await self._driver.close(reason)
-            self._driver, self._former = None, None
+        elif self._driver is not None:
+            self._driver.begin_closing(reason)
+            self._context.background(functools.partial(self._driver.close, reason))
+        self._driver, self._former = None, None
 
     async def _run_leadership_loop(self) -> None:
         """Switch this coordinator between standby and leader as leadership changes, until cancelled. If the network

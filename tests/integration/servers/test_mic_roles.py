@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from coordinator import names, role
 from coordinator.config import core_params, model
-from coordinator.hop import credentials, driver
+from coordinator.hop import credentials, driver, link
 from coordinator.host import disk
 from coordinator.mic.state import keys, moves
 from coordinator.propagation import mirror
@@ -33,10 +33,10 @@ from coordinator.runtime.store import adoption, handover, recovery
 from coordinator.store import commands
 from coordinator.store.backends.raft.disk import files
 from coordinator.trust import authority, certificates, signing, tls
-from tests.support import builders, mic_world
+from tests.support import builders, conditions, mic_world
 from tiercast import errors
 from tiercast.api import base
-from tiercast.common import clock, settings
+from tiercast.common import clock, limits, settings
 
 pytestmark = pytest.mark.integration
 
@@ -376,6 +376,30 @@ def test_a_stop_that_runs_out_of_time_during_a_campaign_still_closes_the_store(t
                 may_continue.set()
                 await abandoned.stop()
             files.DiskFiles(c1.directory / "store").close()
+
+    anyio.run(main)
+
+
+def test_a_silent_connection_to_a_standby_does_not_delay_its_takeover(tmp_path, monkeypatch):
+    monkeypatch.setattr(link, "CLOSE_S", 600.0)
+    monkeypatch.setattr(limits, "HELLO_S", 600.0)
+
+    async def main() -> None:
+        standby, other_leader = mic.MicRole(), [role.Report(role.Health.HEALTHY, "standby", "c2 is active")]
+
+        async def check_eligibility(_store):
+            return next(iter(other_leader), None)
+
+        standby._check_eligibility = check_eligibility
+        async with first_server(tmp_path) as (c1, _), c1.running("mic1", standby, core_params.MicParams()):
+            await conditions.eventually(lambda: standby.report().code == "standby")
+            with socket.create_connection((C1, 7401)):
+                await conditions.eventually(lambda: standby._driver._servers[0].connections)
+                other_leader.clear()
+                await conditions.eventually(lambda: standby.report() == role.Report(role.Health.HEALTHY))
+                async with leaf_of(c1) as leaf:
+                    leaf.follow("c1", C1, 7401)
+                    await conditions.eventually(lambda: leaf.view.version == names.Version(1, 1))
 
     anyio.run(main)
 
