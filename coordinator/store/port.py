@@ -259,6 +259,11 @@ class External(Protocol):
         """Return the store's longest recent response time, or 0 if the store is not slow."""
         ...
 
+    @property
+    def term(self) -> int:
+        """Return the Raft term of the store's newest response."""
+        ...
+
     def advance_watches(self) -> None:
         """Make the leader's watches soon reach the store's current revision, which other applications raise too.
         The next call of `Lineage.lost` does that with a write, so it also checks the store itself.

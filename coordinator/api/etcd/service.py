@@ -28,6 +28,7 @@ from coordinator.api.etcd import (
 from coordinator.host import logs
 from coordinator.mic import service as mic_service
 from coordinator.mic.request import context as request_context
+from coordinator.store import port
 from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base
@@ -337,8 +338,11 @@ async def fill_header(ctx: request_context.RequestContext, header: Any, revision
     """Fill in the header of an existing etcd response, and return the header. This is faster than building a new
     header with `header` and copying it.
     """
-    progress = await ctx.store.status() if ctx.kv is None or ctx.kv.replica is None else ctx.kv.replica
-    return set_header(ctx, header, revision or progress.revision, progress.term)
+    progress = None if ctx.kv is None else ctx.kv.replica
+    if progress is None and revision and isinstance(ctx.store, port.External):  # its status takes four requests
+        return set_header(ctx, header, revision, ctx.store.term)
+    current = await ctx.store.status() if progress is None else progress
+    return set_header(ctx, header, revision or current.revision, current.term)
 
 
 def set_header(ctx: request_context.RequestContext, header: Any, revision: int, term: int) -> Any:

@@ -11,8 +11,10 @@ import aiohttp
 import anyio
 import msgspec
 import pytest
+from aetcd.rpc import rpc_pb2
 from aiohttp import test_utils, web
 
+from coordinator.api.etcd import service
 from coordinator.domains import accounts
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
@@ -134,6 +136,12 @@ async def test_a_put_and_a_get_take_one_request_and_a_free_lock_takes_six(cluste
         await api.ok(V.KV_REVOKE, {"lease": await api.take_lock()})
     assert lock == {"LeaseGrant": 1, "Txn": 4, "LeaseRevoke": 1}
     assert await api.user_keys() == {b"/kv/a": b"second"}
+
+
+async def test_the_etcd_port_needs_no_request_for_the_header_of_a_known_revision(cluster, api, store):
+    with counted(cluster) as requests:
+        header = await service.build_header(api.served.ctx, rpc_pb2.ResponseHeader, 7)
+    assert (requests, header.revision, header.raft_term) == ({}, 7, (await store.status()).term)
 
 
 REQUESTS = {

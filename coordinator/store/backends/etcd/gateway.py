@@ -119,6 +119,10 @@ class Gateway:
         """Return the highest revision seen in any response."""
         return self._newest.revision
 
+    @property
+    def term(self) -> int:
+        return self._newest.raft_term
+
     async def call(
         self,
         path: str,

@@ -424,6 +424,10 @@ class EtcdStore:
     def slow_s(self) -> float:
         return self.gateway.slow_s
 
+    @property
+    def term(self) -> int:
+        return self.gateway.term
+
     def point(self) -> port.CommitPoint | None:
         return self._marks.point
 
