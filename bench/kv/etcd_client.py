@@ -56,6 +56,11 @@ class Client:
             return False
         return True
 
+    async def term(self) -> int:
+        """Return the leader's term, which rises with every failover."""
+        response = await self._call(self._keys.Range, rpc_pb2.RangeRequest(key=b"bench/term"))
+        return int(response.header.raft_term)
+
     async def leader(self) -> str:
         """Return the address at which the leader serves clients. Raises `UnseenError` if the cluster has no leader."""
         status = await self._call(rpc_pb2_grpc.MaintenanceStub(self._channel).Status, rpc_pb2.StatusRequest())

@@ -2,7 +2,7 @@
 
 The client has a connection to every member and starts a put on each of them every `EVERY_S`. During the same faults,
 one default Python client writes to the coordinators, one put after another. Both systems run with their default
-timeouts.
+timeouts. Before the faults, many writers overload the healthy cluster, which must not cause a failover.
 """
 
 import asyncio
@@ -34,6 +34,8 @@ PUT_S = 0.5  # the timeout of each put
 PAUSE_S = 3.0
 STEADY_S = 2.0  # all members must accept writes for this long before and after a fault
 LIMIT_S = 90.0
+OVERLOAD_S = 10.0  # for each round
+OVERLOAD_WRITERS = 64  # at each member
 PYTHON_CLIENT = "tiercast Python client"
 TABLE = "ip tiercast-bench"
 KEY = b"bench/failover"
@@ -184,7 +186,7 @@ async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
     """Measure how long writes stop when the leader fails. The leader is killed, frozen and unplugged `rounds` times
     each, and paused briefly once. Raises `UnseenError` if the cluster does not recover.
     """
-    figures = []
+    figures = await _overload(members, rounds * OVERLOAD_S)
     for fault, count in (
         ("killed", rounds),
         ("frozen", rounds),
@@ -208,6 +210,42 @@ async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
                 for name, value in values.items()
             ]
     return figures
+
+
+async def _overload(members: Cluster, seconds: float) -> list[measures.Measure]:
+    """Write as fast as possible. Count the failovers, and measure the Python client's longest wait for a put."""
+    async with contextlib.AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(etcd_client.connected(endpoint)) for endpoint in members.endpoints.values()
+        ]
+        await _until_steady(clients)
+        terms, times = {await clients[0].term()}, [time.monotonic()]
+        is_over = threading.Event()
+        stack.callback(is_over.set)
+
+        async def write(client: etcd_client.Client) -> None:
+            while not is_over.is_set():
+                await client.put(KEY, load.VALUE)
+
+        async with asyncio.TaskGroup() as tasks:
+            for client in clients * OVERLOAD_WRITERS:
+                tasks.create_task(write(client))
+            if (program := members.create_python_client()) is not None:
+                stack.callback(program.close)
+                tasks.create_task(asyncio.to_thread(_keep_putting, program, times, is_over))
+            try:
+                while time.monotonic() - times[0] < seconds:
+                    await asyncio.sleep(PUT_S)
+                    terms.add(await clients[0].term())
+            finally:
+                is_over.set()
+    values: dict[tuple[str, str], float] = {(members.name, "failovers"): len(terms) - 1}
+    if program is not None:
+        values[PYTHON_CLIENT, "longest_put_s"] = round(longest_gap_s(times), 3)
+    return [
+        measures.Measure(bench="kv", case=f"{client}, 3 members, overloaded", figure=name, value=value)
+        for (client, name), value in values.items()
+    ]
 
 
 async def _outage(members: Cluster, fault: str) -> tuple[dict[str, float], float]:
