@@ -10,7 +10,9 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, model, networks, references
+from coordinator.support import dns_names
 
+_NAME = re.compile(r"[\w.-]+")
 _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 _MAY_BE_ADDRESS = re.compile(rb"\.[0-9]{1,3}\.[0-9]|:[0-9A-Fa-f]{0,4}:")  # much faster to search for than `_WORD`
 
@@ -31,9 +33,8 @@ def find_stale(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Sta
     reported only if its parameters also contain the port of the moved role.
     """
     changed = model.replaced_names(old.roles, new.roles) & old.roles.keys() & new.roles.keys()
-    if all(old.roles[name].address == new.roles[name].address for name in changed):
-        return
-    if not (searched := _params_containing_addresses(new)):
+    vacated = {old.roles[name].address for name in changed if old.roles[name].address != new.roles[name].address}
+    if not (searched := vacated and _params_containing_addresses(new, set(filter(dns_names.is_name, vacated)))):
         return
     private = networks.private_servers_for_change(old.document, new.document)
     moved = _roles_by_vacated_address(old, new, private)
@@ -54,12 +55,18 @@ def find_stale(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Sta
                 yield StaleAddress(placed.name, address, (targets or moved[key])[0].name)
 
 
-def _params_containing_addresses(expanded: expansion.Expanded) -> Mapping[int, tuple[bytes, Sequence[str]]]:
+def _params_containing_addresses(
+    expanded: expansion.Expanded, old_names: set[str]
+) -> Mapping[int, tuple[bytes, Sequence[str]]]:
     """Return the encoding and the addresses of each map of parameters that has any, by the map's identity. The roles of
-    a template share their parameters.
+    a template share their parameters. Any word could be a DNS name, so only `old_names` count.
     """
     bodies = {id(params): msgspec.json.encode(params) for params in expansion.parameter_maps(expanded)}
-    return {key: (body, sorted(set(_addresses(body)))) for key, body in bodies.items() if _MAY_BE_ADDRESS.search(body)}
+    return {
+        key: (body, sorted({*_addresses(body), *named}))
+        for key, body in bodies.items()
+        if (named := old_names and old_names.intersection(_NAME.findall(body.decode()))) or _MAY_BE_ADDRESS.search(body)
+    }
 
 
 def _addresses(body: bytes) -> Iterator[str]:

@@ -31,6 +31,7 @@ from coordinator.config.compiler import (
     template_warnings,
     values,
 )
+from coordinator.support import dns_names
 from tiercast.api import findings
 
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
@@ -310,9 +311,9 @@ def _render(
     text, role, variables = str(leaf.value), _RoleView(context, context.role), _Variables(context)
     place = {"site": role.site, "server": role.server, "role": role}
     place_names = {word: owner.name for word, owner in place.items() if owner is not None}
-    late_values.FILE.set(
-        late_values.RenderedFileInfo(place_names, leaf.filler is placeholders.FillingComponent.SERVER, sample)
-    )
+    has_placeholders = leaf.filler is placeholders.FillingComponent.SERVER
+    has_dns_name = functools.partial(_has_dns_name, context)
+    late_values.FILE.set(late_values.RenderedFileInfo(place_names, has_placeholders, sample, has_dns_name=has_dns_name))
     sandbox.METER.set(meter)
     if compiled.depends_on_mode:
         context.shared.system.mark_consulted()
@@ -331,6 +332,16 @@ def _render(
     }
     hidden = {name: own[name] for name in own.keys() & direct.keys()}
     return sandbox.render(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
+
+
+def _has_dns_name(context: values.PlaceholderFiller, name: str) -> bool:
+    role = context.find_role(context.text(name, placeholders.FillingComponent.COMPILER))
+    if role is None or role.server is None:
+        return False
+    server = values.server_context(context.shared, role.server)
+    server.quiet = True  # the errors in the addresses are reported for the server itself
+    addresses = server.value(role.server.settings.interfaces, placeholders.FillingComponent.COMPILER)
+    return any(map(dns_names.is_name, addresses.values()))
 
 
 def _matches_sample_rendering(

@@ -16,6 +16,7 @@ from coordinator.config.compiler import placeholders, template_values, template_
 
 _NETWORK = frozenset({"address", "active", "port"})
 _ADDRESS_CHARACTERS = frozenset("0123456789abcdefABCDEF.:")
+_NAME_PART = re.compile(r"[\w.-]+", re.ASCII)
 _SECRET = secret_references.VALUE
 
 
@@ -29,6 +30,8 @@ class RenderedFileInfo(msgspec.Struct, frozen=True):
     """If set, operations see these values instead of the other placeholders."""
     has_references: bool = True
     """Whether the addresses and ports of roles are filled in later, as they are in every file of a document."""
+    has_dns_name: Callable[[str], bool] = lambda _role: False
+    """Whether the server of a role has a DNS name as an address."""
 
 
 FILE: contextvars.ContextVar[RenderedFileInfo] = contextvars.ContextVar("file")
@@ -128,8 +131,13 @@ def check_equality(operation: str, left: object, right: object) -> None:
             if not isinstance(other, str) or not other or _fixed_parts_differ(str(value), other):
                 continue
             lacks_digits = not find_unresolved_placeholders(other) and not any(map(str.isdigit, other))
-            if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
+            # Every IP address and port has a digit.
+            if not (match["kind"] in _NETWORK and lacks_digits) or _may_be_dns_name(match):
                 _warn(operation, match)
+
+
+def _may_be_dns_name(match: re.Match[str]) -> bool:
+    return match["kind"] == "address" and bool(match["argument"]) and FILE.get().has_dns_name(match["argument"])
 
 
 def _fixed_parts_differ(text: str, other: str) -> bool:
@@ -149,6 +157,7 @@ def check_search(operation: str, text: object, sought: object) -> None:
             and not _ADDRESS_CHARACTERS.issuperset(sought)
             and sought not in match[0]
             and not {"{", "}"} & set(sought)
+            and not (_NAME_PART.fullmatch(sought) and _may_be_dns_name(match))
         )
         if match["kind"] not in _NETWORK or not is_foreign:
             _warn(operation, match)
@@ -166,7 +175,7 @@ def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> 
 
 
 def to_lower(text: str) -> str:
-    """Convert a text to lower case. Addresses and ports need no conversion."""
+    """Convert a text to lower case. Addresses and ports need no conversion, because DNS ignores case."""
     for match in find_unresolved_placeholders(text):
         if match["kind"] not in _NETWORK:
             _warn("`lower`", match)

@@ -221,6 +221,14 @@ def test_a_program_with_the_old_address_in_its_text_is_named_in_the_plan() -> No
     assert not warnings(document(**near), document("10.2.0.99", **near))
 
 
+def test_a_program_with_the_old_dns_name_in_its_text_is_named_in_the_plan() -> None:
+    given = {"command": ["app", "redis://old.example:6379"]}
+    (warned,) = warnings(document("old.example", **given), document("new.example", **given))
+    assert "of app1 contain old.example, where redis1 would no longer listen" in warned
+    near = {"command": ["app", "very-old.example", "old.example.org"]}
+    assert not warnings(document("old.example", **near), document("new.example", **near))
+
+
 def test_an_address_that_its_server_keeps_counts_with_the_port_of_the_moving_role() -> None:
     def moved(command: list[str]) -> list[str]:
         old = document(command=command)

@@ -221,6 +221,25 @@ def test_an_operation_that_is_right_for_every_value_is_allowed(expression, text)
     assert rendered(DB + "{{ " + expression + " }}") == text
 
 
+@pytest.mark.parametrize("address", ["db.example", '"{var:tax}.example"'])
+@pytest.mark.parametrize(
+    ("expression", "is_doubtful"),
+    [
+        ("db.address == 'db.example'", True),
+        ("'example' in db.address", True),
+        ("db.address | replace('example', 'test')", True),
+        ("'{address:{site}-pg}' == 'db.example'", True),
+        ("db.port == 'none' or role.address == 'db.example'", False),
+        ("('http://' + db.address) | replace('http://', 'https://')", False),
+    ],
+)
+def test_an_operation_on_letters_causes_a_warning_only_if_the_address_is_a_dns_name(address, expression, is_doubtful):
+    text = document(DB + "{{ " + expression + " }}", "{}")
+    assert check_text(text).findings == ()
+    findings = check_text(text.replace("10.1.2.12", address)).findings
+    assert [(one.severity, one.message[:6]) for one in findings] == [("warning", "line 1")] * is_doubtful
+
+
 @pytest.mark.parametrize(
     "template",
     [
