@@ -123,3 +123,9 @@ def test_two_empty_members_wait_for_an_operator():
     machine = decision.EmptyMember("a", ["a", "b", "c"])
     responses = {"b": decision.Response(period="1"), "c": decision.Response(coordinators=3)}
     assert [machine.decide(responses) for _ in range(3)] == [decision.Wait(decision.LOST_MAJORITY)] * 3
+
+
+def test_an_empty_member_names_the_next_command_once_the_store_is_recovered():
+    machine = decision.EmptyMember("b.svc", ["a.svc", "b.svc", "c.svc"])
+    responses = {"a.svc": SILENT, "c.svc": decision.Response(coordinators=3, is_recovered=True)}
+    assert "`tiercast apply --remove-coordinators a,b --strand a,b`" in machine.decide(responses).reason

@@ -57,8 +57,11 @@ class Admission:
         if question.has_lost_majority and not self._has_lost_majority:
             _LOG.error(decision.LOST_MAJORITY)
         name, count = member_list.server_name(question.sender), self._count_coordinators()
+        is_recovered = False
         try:
             ctx = self._leader()
+            status = await ctx.store.status()
+            is_recovered = count > 1 and not status.shared and len(status.members) == 1
             request = servers.CreateLine(
                 server=name, ttl_s=TOKEN_S, replace=name in membership.by_name(ctx.state.content)
             )
@@ -66,7 +69,8 @@ class Admission:
                 token = await join.create(ctx, _caller(question.sender, base.Verb.LINE_CREATE), request)
         except errors.TiercastError as problem:
             self._has_lost_majority |= question.has_lost_majority
-            return decision.Response(coordinators=count, reason=wording.shorten(problem.message, 400))
+            reason = wording.shorten(problem.message, 400)
+            return decision.Response(coordinators=count, reason=reason, is_recovered=is_recovered)
         self._has_lost_majority = False
         return decision.Response(coordinators=count, token=token.line)
 

@@ -30,6 +30,8 @@ class Response(msgspec.Struct, frozen=True):
     """A join token, from the active coordinator."""
     reason: str = ""
     """Why there is neither a period nor a token."""
+    is_recovered: bool = False
+    """Whether the member leads a store of its own, although its document has several coordinators."""
 
     def __repr__(self) -> str:
         return f"Response(period={self.period!r}, reason={self.reason!r})"
@@ -69,6 +71,10 @@ class EmptyMember:
             if self._own == self._first and periods == earlier:
                 return Create()
             return Wait(f"all volumes are empty, so {self._first} creates the cluster")
+        if recovered := [name for name in self.others if responses[name].is_recovered]:
+            lost = ",".join(sorted(name.partition(".")[0] for name in {self._own, *self.others} - {recovered[0]}))
+            command = f"tiercast apply --remove-coordinators {lost} --strand {lost}"
+            return Wait(f"{recovered[0]} has recovered the store; to let the other members join, run `{command}` there")
         is_majority_empty = 2 * (len(periods) + 1) > len(self.others) + 1
         if is_majority_empty and any(responses[name].coordinators > 1 for name in self.others):
             return Wait(LOST_MAJORITY)

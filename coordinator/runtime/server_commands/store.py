@@ -334,4 +334,12 @@ def recover(  # noqa: PLR0913 one parameter per option
     note = adoption.adopt(env, result, etcd_access)
     click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))
     click.echo(f"engine    {etcd_access.address if etcd_access is not None else 'raft'}")
-    click.echo(f"next: tiercast server run{settings.dir_option(directory)}", err=True)
+    click.echo(f"next: {_step_after_recovery(env.layout, directory)}", err=True)
+
+
+def _step_after_recovery(layout: settings.ServerDirectoryLayout, directory: str | None) -> str:
+    from coordinator.runtime.cluster import member_list  # noqa: PLC0415 as above
+
+    if member_list.load(layout):
+        return "start this member's container again; the empty members then log the next step"
+    return f"tiercast server run{settings.dir_option(directory)}, or start the server's service or container"

@@ -1,7 +1,6 @@
 """Three members form a cluster through the container's entry point, with a real DNS server."""
 
 import contextlib
-import json
 import pathlib
 import secrets
 import shutil
@@ -9,7 +8,6 @@ import signal
 import subprocess
 
 import pytest
-import yaml
 
 from tests.support import conditions, installation, named_hosts
 from tests.support.named_hosts import name_of
@@ -136,23 +134,14 @@ def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_t
     assert c3.tiercast("store", "ready", check=False).returncode == 1
 
     c3.stop()
-    c3.tiercast("store", "recover", "--yes")
+    assert "next: start this member's container" in c3.tiercast("store", "recover", "--yes").stderr
     cluster.start(c3)
     conditions.until(lambda: not c3.tiercast("kv", "get", "k", check=False).returncode, "keys", WAIT_S, pause_s=1)
-    three, one = c3.volume.with_name("three.yaml"), c3.volume.with_name("one.json")
-    three.write_text(c3.tiercast("show", "active", "--document").stdout)
-    document = yaml.safe_load(three.read_text())
-    for server in ("c1", "c2"):
-        del document["servers"][server]
-        for role in document["structure"]["central"].pop(server):
-            document["roles"].pop(role)
-    document["roles"]["dc1"] = {"type": "dc"}
-    document["structure"]["central"]["c3"].append("dc1")
-    one.write_text(json.dumps(document))
-    c3.tiercast("apply", one, "--strand", "c1,c2", "--yes")
+    cluster.wait_for_log(c1, "tiercast apply --remove-coordinators c1,c2 --strand c1,c2")
+    c3.tiercast("apply", "--remove-coordinators", "c1,c2", "--strand", "c1,c2", "--yes")
     for member in (c1, c2):
         conditions.until(lambda member=member: (member.volume / "ledger").exists(), member.log.read_text, WAIT_S)
-    c3.tiercast("apply", three, "--yes")
+    c3.tiercast("apply", "--add-coordinators", f"c1={name_of('c1')},c2={name_of('c2')}", "--yes")
     cluster.wait_until_ready(c1, c2, c3)
     assert c1.tiercast("kv", "get", "k").stdout.strip() == "kept"
     assert cluster.count_creations() == 1
