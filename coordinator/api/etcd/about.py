@@ -71,12 +71,13 @@ async def member_list(call: service.Call) -> Any:
         port = instance.params.get(parameter)
         # Clients keep these addresses, so a server whose address can change is listed by its name.
         host = instance.server if instance.address == expansion.ANY_ADDRESS else instance.address
+        shared = () if call.is_plain else topology.cluster_addresses(ctx.state.expanded.document, instance.server)
         members.append(
             rpc_pb2.Member(
                 ID=service.numeric_id(instance.server if admission is None else admission.server_id),
                 name=instance.server,
                 peerURLs=[f"https://{endpoints.Endpoint(host, limits.PORT_RAFT)}"],
-                clientURLs=[f"{scheme}://{endpoints.Endpoint(host, port)}"] if port else [],
+                clientURLs=[f"{scheme}://{endpoints.Endpoint(one, port)}" for one in (host, *shared)] if port else [],
             )
         )
     header = await service.build_header(ctx, rpc_pb2.ResponseHeader)

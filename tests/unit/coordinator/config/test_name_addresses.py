@@ -1,13 +1,16 @@
 """DNS names as the addresses of servers."""
 
+import types
+
 import pytest
 
 from coordinator import names
+from coordinator.api.etcd import about
 from coordinator.config import admin_access, document_keys, expansion, topology, validation
 from coordinator.host import role_types
 from coordinator.mic.servers import ws_certificate
 from coordinator.store import membership
-from tests.support import builders
+from tests.support import builders, mic_world
 from tiercast.common import limits
 
 
@@ -64,6 +67,21 @@ def test_the_cluster_address_belongs_to_the_master_site_alone():
     urls = admin_access.announced_urls(expansion.expand(value), names.RoleName("ws1"))
     assert urls == ("https://hq.example:8443", "https://all.example:8443")
     assert errors_of(document(lambda plain: plain["sites"]["north"].update(cluster_address="all.example")))
+
+
+@pytest.mark.anyio
+async def test_the_member_list_of_the_etcd_port_has_both_names():
+    def change(plain):
+        plain["sites"]["central"]["cluster_address"] = "all.example"
+        plain["roles"]["mic1"]["params"] = {"etcd_port": 2379}
+
+    served, _tree = await mic_world.World().open()
+    state = types.SimpleNamespace(content=served.ctx.state.content)
+    state.expanded = expansion.expand(document(change, c1="hq.example"))
+    ctx = types.SimpleNamespace(state=state, kv=served.ctx.kv, store=served.ctx.store, deps=served.ctx.deps)
+    ctx.leadership = served.ctx.leadership
+    (member,) = (await about.member_list(types.SimpleNamespace(ctx=ctx, is_plain=False))).members
+    assert list(member.clientURLs) == ["https://hq.example:2379", "https://all.example:2379"]
 
 
 def test_the_longest_names_give_short_and_different_worker_names():
