@@ -16,10 +16,10 @@ from tiercast import errors
 
 def name_taken_error(name: names.ServerName, ctx: context.RequestContext | None = None) -> errors.ConflictError:
     removal = f"remove the existing server first with `tiercast server expel {name}`"
-    return errors.ConflictError(
-        f"a server named {name} already exists",
-        hint=f"choose another name, or {(ctx and replacement_advice(ctx, name)) or removal}",
-    )
+    hint = f"choose another name, or {(ctx and replacement_advice(ctx, name)) or removal}"
+    if ctx is not None and name not in ctx.state.expanded.document.servers:
+        hint = f"{name} is unassigned, and can be given roles without joining again; for another machine, {hint}"
+    return errors.ConflictError(f"a server named {name} already exists", hint=hint)
 
 
 def replacement_advice(ctx: context.RequestContext, name: names.ServerName) -> str:

@@ -157,6 +157,7 @@ def test_two_commands_replace_a_member_and_the_old_disk_is_refused(machines):
 
     with machines.client_with_lock():
         machines.replace_c3()
+        conditions.until(lambda: machines.at("c3", "store", "ready").out == "ready\n", "c3 is a full member", WITHIN_S)
         machines.wait_until_whole()
     assert machines.at("c3", "kv", "send", "sales/", "new", "--wait").code == 0
     assert machines.must(LAPTOP, "kv", "get", "sales/", "--prefix", "-o", "value").out.split() == ["old", "new"]

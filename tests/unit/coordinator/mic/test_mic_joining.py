@@ -262,10 +262,13 @@ def test_a_name_is_taken_once_when_the_line_is_made_and_again_when_it_is_used() 
         served, _ = await world.open()
         code, problem = await world.ask(served, Verb.LINE_CREATE, servers.CreateLine(server="c1"))
         assert (code, problem["detail"]) == ("conflict", "a server named c1 already exists")
+        assert "unassigned" not in problem["hint"]
         two = [Machine(await line_of(world, served, "n1")) for _ in range(2)]
         assert (await two[0].ask(served))[0] == ""
         code, problem = await two[1].ask(served)
         assert (code, problem.detail) == ("conflict", "a server named n1 already exists")
+        code, problem = await world.ask(served, Verb.LINE_CREATE, servers.CreateLine(server="n1"))
+        assert problem["hint"].startswith("n1 is unassigned, and can be given roles without joining again")
 
     anyio.run(main)
 
