@@ -87,6 +87,14 @@ class TrackContext(context.RequestContext):
         self._root.recovery = value
 
     @property
+    def has_grace_timer(self) -> bool:
+        return self._root.has_grace_timer
+
+    @has_grace_timer.setter
+    def has_grace_timer(self, value: bool) -> None:
+        self._root.has_grace_timer = value
+
+    @property
     def settled(self) -> bool:
         return self._root.settled
 

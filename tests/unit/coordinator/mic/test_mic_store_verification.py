@@ -12,7 +12,7 @@ from tiercast.api import base, kv
 
 
 class ExternalStore(mic_world.Store):
-    space, slow_s = None, 0.0
+    space, slow_s, term = None, 0.0, 1
     losses: tuple[str, ...] | None = ()
     """The result of the check for lost writes, or None if the check fails."""
 
