@@ -452,7 +452,7 @@ NOT_STORED = {
     "options of a command": (settings.Settings, review.ChangeOptions, plan._PrintOptions, parameters._Kind),
     "OpenID Connect": (provider._ErrorResponse,),
     "exports of etcd and Consul": (kv_dumps._EtcdResponse, kv_dumps._StoreGuard, kv_dumps._ConsulKey),
-    "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine),
+    "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine, etcd_messages.Txn),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
