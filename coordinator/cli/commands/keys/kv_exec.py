@@ -143,10 +143,8 @@ def _run_until_change(
     """Run the program once. Return its exit code, or None if it was stopped for a restart."""
     latest = settings.current
     environment, timer = _environment(console, latest), schedule.Schedule(math.inf, settle_s=SETTLE_S)
-    with (
-        user_command.start(words, environment, is_tied=True) as command,
-        kv_programs.forward_signals(command, terminal=console.terminal) as received,
-    ):
+    starting = user_command.start(words, environment, is_tied=True)
+    with kv_programs.forward_signals(starting, terminal=console.terminal) as (command, received):
         while command.process.poll() is None:
             time.sleep(_POLL_S)
             command.reap()

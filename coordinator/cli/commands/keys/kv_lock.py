@@ -320,12 +320,9 @@ def run(  # noqa: PLR0913 those of `user_command.start`
     """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
     names what the lease protects. For `is_tied` and `mark`, see `user_command.start`.
     """
-    with (
-        user_command.start(
-            kv_programs.program(), {**console.environment, **variables}, stdin, is_tied=is_tied, mark=mark
-        ) as command,
-        kv_programs.forward_signals(command, terminal=console.terminal) as signals,
-    ):
+    environment = {**console.environment, **variables}
+    starting = user_command.start(kv_programs.program(), environment, stdin, is_tied=is_tied, mark=mark)
+    with kv_programs.forward_signals(starting, terminal=console.terminal) as (command, signals):
         command.leaves_background = bool(console.mode)
         deadline, lost = _KillTimer(command), ""
         try:

@@ -71,25 +71,35 @@ def program() -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def forward_signals(command: "user_command.UserCommand", *, terminal: bool) -> Iterator[list[int]]:
-    """Forward SIGTERM, SIGHUP and SIGINT to the user's command during the `with` block. Yields a list to which each
-    received signal is appended.
+def forward_signals(
+    starting: "contextlib.AbstractContextManager[user_command.UserCommand]", *, terminal: bool
+) -> Iterator[tuple["user_command.UserCommand", list[int]]]:
+    """Start the user's command, and forward SIGTERM, SIGHUP and SIGINT to it, including those that arrive while it
+    starts. Yields the command, and a list to which each received signal is appended.
 
     SIGHUP goes only to the command's main process, which may treat it as a request to reload. On a terminal, SIGINT
     is not forwarded, because the terminal already sends Ctrl-C to the whole process group.
     """
     received: list[int] = []
+    early: list[int] = []
+    command: user_command.UserCommand | None = None
 
-    def forward(number: int, _frame: FrameType | None) -> None:
+    def forward(number: int, _frame: FrameType | None = None) -> None:
+        if command is None:
+            early.append(number)
+            return
         received.append(number)
         command.stopping = True
         if number == signal.SIGHUP:
             command.process.send_signal(number)
-        elif number != signal.SIGINT or not terminal:
+        elif number != signal.SIGINT or not terminal or number in early:
             command.send_signal(number)
 
-    with _signal_handler(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        yield received
+    with _signal_handler(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT), starting as started:
+        command = started
+        for number in early:
+            forward(number)
+        yield command, received
 
 
 @contextlib.contextmanager
@@ -151,10 +161,8 @@ def run_command_for_event(
         "TIERCAST_REVISION": str(event.item.mod_revision),
     }
     data = msgspec.json.encode(event) + b"\n" if structured else event.item.data
-    with (
-        user_command.start(words, {**console.environment, **variables}, subprocess.PIPE) as command,
-        forward_signals(command, terminal=console.terminal) as received,
-    ):
+    starting = user_command.start(words, {**console.environment, **variables}, subprocess.PIPE)
+    with forward_signals(starting, terminal=console.terminal) as (command, received):
         command.process.communicate(data)  # the command may leave its input unread
         if received:
             command.wait()

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.host import procfs
 from tests.support import terminal
 from tiercast import errors
@@ -326,3 +327,17 @@ def test_the_whole_file_is_checked_before_any_request(cli: terminal.Terminal, da
     assert done.exit == 64
     assert expected_text in done.stderr, done.stderr
     assert not cli.system.requests
+
+
+def test_a_signal_that_arrives_while_a_command_starts_is_forwarded(monkeypatch):
+    spawn = user_command.spawn
+
+    def spawn_and_signal(*arguments, **options):
+        process = spawn(*arguments, **options)
+        signal.raise_signal(signal.SIGTERM)
+        return process
+
+    monkeypatch.setattr(user_command, "spawn", spawn_and_signal)
+    starting = user_command.start(["sleep", "600"], os.environ)
+    with kv_programs.forward_signals(starting, terminal=False) as (command, received):
+        assert (command.wait(), received) == (-signal.SIGTERM, [signal.SIGTERM])
