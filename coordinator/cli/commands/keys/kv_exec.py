@@ -144,7 +144,7 @@ def _run_until_change(
     latest = settings.current
     environment, timer = _environment(console, latest), schedule.Schedule(math.inf, settle_s=SETTLE_S)
     starting = user_command.start(words, environment, is_tied=True)
-    with kv_programs.forward_signals(starting, terminal=console.terminal) as (command, received):
+    with kv_programs.start_forwarding_signals(starting, terminal=console.terminal) as (command, received):
         while command.process.poll() is None:
             time.sleep(_POLL_S)
             command.reap()

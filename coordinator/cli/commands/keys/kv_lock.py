@@ -322,7 +322,7 @@ def run(  # noqa: PLR0913 those of `user_command.start`
     """
     environment = {**console.environment, **variables}
     starting = user_command.start(kv_programs.program(), environment, stdin, is_tied=is_tied, mark=mark)
-    with kv_programs.forward_signals(starting, terminal=console.terminal) as (command, signals):
+    with kv_programs.start_forwarding_signals(starting, terminal=console.terminal) as (command, signals):
         command.leaves_background = bool(console.mode)
         deadline, lost = _KillTimer(command), ""
         try:

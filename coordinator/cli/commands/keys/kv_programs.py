@@ -71,7 +71,7 @@ def program() -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def forward_signals(
+def start_forwarding_signals(
     starting: "contextlib.AbstractContextManager[user_command.UserCommand]", *, terminal: bool
 ) -> Iterator[tuple["user_command.UserCommand", list[int]]]:
     """Start the user's command, and forward SIGTERM, SIGHUP and SIGINT to it, including those that arrive while it
@@ -100,6 +100,13 @@ def forward_signals(
         for number in early:
             forward(number)
         yield command, received
+
+
+@contextlib.contextmanager
+def forward_signals(command: "user_command.UserCommand", *, terminal: bool) -> Iterator[list[int]]:
+    """Like `start_forwarding_signals`, for a command that is already running. Earlier releases offered this form."""
+    with start_forwarding_signals(contextlib.nullcontext(command), terminal=terminal) as (_, received):
+        yield received
 
 
 @contextlib.contextmanager
@@ -162,7 +169,7 @@ def run_command_for_event(
     }
     data = msgspec.json.encode(event) + b"\n" if structured else event.item.data
     starting = user_command.start(words, {**console.environment, **variables}, subprocess.PIPE)
-    with forward_signals(starting, terminal=console.terminal) as (command, received):
+    with start_forwarding_signals(starting, terminal=console.terminal) as (command, received):
         command.process.communicate(data)  # the command may leave its input unread
         if received:
             command.wait()

@@ -339,5 +339,5 @@ def test_a_signal_that_arrives_while_a_command_starts_is_forwarded(monkeypatch):
 
     monkeypatch.setattr(user_command, "spawn", spawn_and_signal)
     starting = user_command.start(["sleep", "600"], os.environ)
-    with kv_programs.forward_signals(starting, terminal=False) as (command, received):
+    with kv_programs.start_forwarding_signals(starting, terminal=False) as (command, received):
         assert (command.wait(), received) == (-signal.SIGTERM, [signal.SIGTERM])
