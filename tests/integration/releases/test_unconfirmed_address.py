@@ -6,12 +6,17 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cluster
+from coordinator.propagation.child import freshness
 from tests.integration import two_site_cluster
 from tests.support import store_network
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
 
 NEW_ADDRESS = "10.91.0.99"
+CONFIRM_S = freshness.QUIET_S + 15
+"""Both steps must finish within this time. If the coordinator restarts before the branch has acknowledged the first
+step, the second step waits for `QUIET_S`, after which the branch looks for another parent.
+"""
 DOCUMENT = """
 schema: tiercast/1
 general: {{master_domain: acme}}
@@ -74,7 +79,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         apply(hosts["c1"], "--wait", "all")
         before = ask("status")["digest"]
 
-        apply(NEW_ADDRESS, "--confirm", "25s", "--wait", "none")  # both steps must finish within this time
+        apply(NEW_ADDRESS, "--confirm", f"{CONFIRM_S:.0f}s", "--wait", "none")
         two_site_cluster.until(lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout"))
         two_site_cluster.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
         two_site_cluster.until(lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout"))

@@ -5,14 +5,17 @@ import functools
 import json
 import os
 import pathlib
+import queue
 import shutil
 import signal
 import socket
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
 
 import pytest
 
+from bench.demo import cleanup
 from coordinator import names
 from coordinator.config import model
 from coordinator.host import disk, lock, procfs, unix_socket
@@ -113,6 +116,7 @@ def server(tmp_path: pathlib.Path) -> Iterator[Server]:
         if made.process is not None and made.process.poll() is None:
             control_client.request_with_code(made.layout, made.cluster, "stop")
             made.process.wait(DEADLINE_S)
+        cleanup.sweep(made.layout.root)  # the workers of a failed test would keep their ports
 
 
 def alive(pid: int) -> bool:
@@ -226,16 +230,36 @@ def test_sigterm_leaves_the_nodes_running_and_stop_ends_them(server: Server) -> 
     assert not [pid for pid in before.values() if alive(pid)]
 
 
+@contextlib.contextmanager
+def service_manager(path: pathlib.Path) -> Iterator[queue.SimpleQueue[str]]:
+    """Receive notifications all the time, as systemd does. The kernel may queue only ten, and the agent drops a
+    notification that does not fit within a second.
+    """
+    messages: queue.SimpleQueue[str] = queue.SimpleQueue()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(path))
+
+        def receive() -> None:
+            while message := manager.recv(4096):
+                messages.put(message.decode())
+
+        reader = threading.Thread(target=receive)
+        reader.start()
+        try:
+            yield messages
+        finally:
+            manager.shutdown(socket.SHUT_RD)
+            reader.join()
+
+
 def test_its_service_manager_hears_how_it_is_and_a_restart_keeps_the_nodes(
     server: Server, tmp_path: pathlib.Path
 ) -> None:
     before = server.pids()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.settimeout(DEADLINE_S)
-        manager.bind(str(tmp_path / "notify"))
+    with service_manager(tmp_path / "notify") as messages:
 
         def hears(word: str) -> Callable[[], bool]:
-            return lambda: word in manager.recv(4096).decode()
+            return lambda: any(word in messages.get() for _ in range(messages.qsize()))
 
         for is_announced in (False, True):  # as systemd restarts a service with KillMode=process
             assert server.process is not None
