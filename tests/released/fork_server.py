@@ -2,9 +2,10 @@
 
 Usage: `python fork_server.py SOCKET_FD SCRIPT MODULE...`. Each request is a line of JSON on the socket, answered with
 the exit code. It saves the start of the interpreter and the imports of every command, which is most of what a command
-costs.
+costs. The server begins with the given modules, and adds each module that two commands have had to load themselves.
 """
 
+import collections
 import contextlib
 import gc
 import importlib
@@ -14,11 +15,17 @@ import pathlib
 import signal
 import socket
 import sys
+import tempfile
 import traceback
+from collections.abc import Iterable
+from typing import BinaryIO
+
+OWN_PACKAGES = frozenset({"coordinator", "nodeagent", "tiercast"})
 
 
-def serve(connection: socket.socket, script: str) -> None:
+def serve(connection: socket.socket, script: str, report: BinaryIO) -> None:
     """Returns in each child, which is then ready to run the script, and at the end of the requests."""
+    loads: collections.Counter[str] = collections.Counter()
     with connection.makefile("rwb") as lines:
         for line in lines:
             request = json.loads(line)
@@ -29,7 +36,36 @@ def serve(connection: socket.socket, script: str) -> None:
             _, status = os.waitpid(child, 0)
             lines.write(b"%d\n" % os.waitstatus_to_exitcode(status))
             lines.flush()
+            report.seek(0)
+            loads.update(names := report.read().decode().split())
+            report.truncate(report.seek(0))
+            if repeated := [name for name in names if loads[name] == 2]:
+                load(repeated)
     os._exit(0)
+
+
+def load(modules: Iterable[str]) -> None:
+    for name in modules:
+        with contextlib.suppress(ImportError):
+            importlib.import_module(name)
+    gc.collect()
+    gc.freeze()  # otherwise each child copies the pages of all modules when it looks for garbage
+
+
+def installed_modules() -> list[str]:
+    """Return the loaded modules of the product and its libraries. A test may change a module of its own."""
+    folders = (sys.prefix + os.sep, sys.base_prefix + os.sep)
+    return [
+        name
+        for name, module in list(sys.modules.items())
+        if name.partition(".")[0] in OWN_PACKAGES or _file_of(module).startswith(folders)
+    ]
+
+
+def _file_of(module: object) -> str:
+    with contextlib.suppress(AttributeError):  # an ordinary access would load a deferred module
+        return str(object.__getattribute__(module, "__file__"))
+    return ""
 
 
 def become(fields: dict[str, object], script: str) -> None:
@@ -45,13 +81,13 @@ def become(fields: dict[str, object], script: str) -> None:
 
 def main() -> None:
     descriptor, script, *modules = sys.argv[1:]
-    for name in modules:
-        with contextlib.suppress(ImportError):
-            importlib.import_module(name)
-    gc.collect()
-    gc.freeze()  # otherwise each child copies the pages of all modules when it looks for garbage
-    serve(socket.socket(fileno=int(descriptor)), script)
-    end(played(script))
+    load(modules)
+    with tempfile.TemporaryFile(buffering=0) as report:
+        serve(socket.socket(fileno=int(descriptor)), script, report)
+        before = set(sys.modules)
+        status = played(script)
+        report.write(" ".join(name for name in installed_modules() if name not in before).encode())
+    end(status)
 
 
 def played(script: str) -> object:

@@ -40,7 +40,8 @@ def until(
     """Return the first true result of `condition`, or raise `NotReachedError`. An error of a type in `ignoring`
     counts as a false result.
 
-    A condition that runs a command would occupy a whole core, so a pause lasts at least as long as the check before it.
+    A condition that runs a command would occupy a whole core. A pause therefore lasts as long as the check before it,
+    and once more for each second of the wait so far.
     """
     deadline, last = time.monotonic() + within_s, None
     while True:
@@ -52,7 +53,8 @@ def until(
             last = error
         if time.monotonic() > deadline:
             raise NotReachedError(what or repr(condition), within_s, last)
-        time.sleep(max(pause_s, min(time.monotonic() - started, LONGEST_EXTRA_PAUSE_S)))
+        check_s, waited_s = time.monotonic() - started, within_s - (deadline - started)
+        time.sleep(max(pause_s, min(check_s * (1 + waited_s), LONGEST_EXTRA_PAUSE_S)))
 
 
 async def eventually(
