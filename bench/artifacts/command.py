@@ -4,7 +4,7 @@ import contextlib
 import pathlib
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator
+from collections.abc import Iterator
 
 import click
 
@@ -64,12 +64,10 @@ def artifacts(
         click.echo("rsync is not installed, so there is no comparison with it", err=True)
     updates = [(f"{old.name} to {new.name}", old, new) for old, new in own]
     updates += sizes.wheels(wheels) if wheels else ()
-    return showing.run(showing.Showing(form, None), _figures(updates, large << 20, is_live=is_live))
+    return showing.drain(showing.Showing(form, None), _figures(updates, large << 20, is_live=is_live))
 
 
-async def _figures(
-    updates: list[sizes.Update], large_bytes: int, *, is_live: bool
-) -> AsyncGenerator[measures.Measure, None]:
+def _figures(updates: list[sizes.Update], large_bytes: int, *, is_live: bool) -> Iterator[measures.Measure]:
     with contextlib.ExitStack() as stack:
         scratch = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
         run = live.Run(stack.enter_context(branch.running())) if is_live else None
@@ -80,11 +78,9 @@ async def _figures(
             showing.progress(update[0])
             with tempfile.TemporaryDirectory(dir=scratch) as name:
                 folder = pathlib.Path(name)
-                for figure in sizes.figures(update, folder):
-                    yield figure
+                yield from sizes.figures(update, folder)
                 if run is not None:
                     yield run.line_bytes(update[0], folder / "old", folder / "new")
         if run is not None:
             showing.progress("measuring a throttled link and the downtime")
-            for figure in (*run.throttled(), *run.shared(), *run.downtime()):
-                yield figure
+            yield from (*run.throttled(), *run.shared(), *run.downtime())
