@@ -128,7 +128,7 @@ for name in "${sections[@]}"; do
 done
 "${bench[@]}" report "${saved[@]}" --markdown "$into/README.md" > /dev/null || failed=$((failed + 1))
 if [ "$folder" = two-cores ]; then  # the machine that the manual describes
-  .venv/bin/python -m bench.headline "$into" README.md docs/bench.md bench/README.md || failed=$((failed + 1))
+  .venv/bin/python -m bench.headline "$into" README.md docs/bench.md docs/how-to/etcd-store.md bench/README.md || failed=$((failed + 1))
 fi
 echo "finished after $SECONDS s; $failed steps were skipped or failed; see $into/README.md"
 exit $((failed > 0))

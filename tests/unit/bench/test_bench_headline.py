@@ -110,8 +110,9 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     save_every_section(tmp_path)
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     pages.append(shutil.copy(ROOT / "bench/README.md", tmp_path / "guide.md"))
+    pages.append(pathlib.Path(shutil.copy(ROOT / "docs/how-to/etcd-store.md", tmp_path)))
     assert headline.update(tmp_path, pages) == []
-    readme, manual = pages[0].read_text(), pages[1].read_text() + pages[2].read_text()
+    readme, manual = pages[0].read_text(), "".join(page.read_text() for page in pages[1:])
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
     assert "| A change to 1,000 servers on loopback | 777 ms | etcd: 1,554 ms | 0.50 |" in readme
@@ -217,7 +218,7 @@ def test_the_script_adds_a_run_each_time_that_a_section_is_named_and_keeps_them_
 
 
 def test_the_pages_show_the_saved_results(tmp_path):
-    for name in ("README.md", "docs/bench.md", "bench/README.md"):
+    for name in ("README.md", "docs/bench.md", "docs/how-to/etcd-store.md", "bench/README.md"):
         page = pathlib.Path(shutil.copy(ROOT / name, tmp_path))
         headline.update(ROOT / "bench/results/two-cores", [page])
         assert page.read_text() == (ROOT / name).read_text(), "run `bench/results/measure.sh two-cores pages`"
