@@ -26,6 +26,7 @@ def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
     assert first["digest"] == again["digest"] != second["digest"]
 
 
+@pytest.mark.extended  # test_chain_stories.py plays the same stories and bugs with the release's Python
 def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
     outcomes = command_runs.simulate(
         "--plant", "own", *(command_runs.STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS

@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.chain import command_runs, ordinary_days, records
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.extended, pytest.mark.timeout(600)]
 
 SEEDS, DAYS = (1, 13), 2
 

@@ -1,6 +1,7 @@
 """Three members form a cluster through the container's entry point, with a real DNS server."""
 
 import contextlib
+import json
 import pathlib
 import secrets
 import shutil
@@ -101,6 +102,7 @@ def test_members_wait_for_each_other_and_the_first_rejoins_with_an_empty_volume(
     assert cluster.count_creations() == 1
 
 
+@pytest.mark.extended  # in the first tier, test_three_machines.py holds a lock while a member is replaced
 @pytest.mark.alone  # the lock expires in real time
 def test_a_client_writes_and_holds_a_lock_while_members_move_restart_and_lose_a_volume(cluster):
     members, client = cluster.members, cluster.client
@@ -118,6 +120,11 @@ def test_a_client_writes_and_holds_a_lock_while_members_move_restart_and_lose_a_
     assert writer.returncode == 0
     assert int(count) > 0
     assert cluster.count_creations() == 1
+
+
+def parked_and_online(member):
+    servers = json.loads(member.tiercast("servers", "-o", "json").stdout)
+    return {server["server"] for server in servers if server["sync"] == "parked" and server["linked"]}
 
 
 @pytest.mark.extended
@@ -138,8 +145,7 @@ def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_t
     conditions.until(lambda: not c3.tiercast("kv", "get", "k", check=False).returncode, "keys", WAIT_S, pause_s=1)
     cluster.wait_for_log(c1, "tiercast apply --remove-coordinators c1,c2 --strand c1,c2")
     c3.tiercast("apply", "--remove-coordinators", "c1,c2", "--strand", "c1,c2", "--yes")
-    for member in (c1, c2):
-        conditions.until(lambda member=member: (member.volume / "ledger").exists(), member.log.read_text, WAIT_S)
+    conditions.until(lambda: parked_and_online(c3) == {"c1", "c2"}, c1.log.read_text, WAIT_S, pause_s=1)
     c3.tiercast("apply", "--add-coordinators", f"c1={name_of('c1')},c2={name_of('c2')}", "--yes")
     cluster.wait_until_ready(c1, c2, c3)
     assert c1.tiercast("kv", "get", "k").stdout.strip() == "kept"
