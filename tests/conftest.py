@@ -28,8 +28,8 @@ SUITE_TIMEOUT_S = {
     "tidy": 120,
     "security": 120,
     "simulation": 300,
-    "released": 480,
     "integration": 300,
+    "released": 480,
 }
 """The time after which a test counts as hanging, even on a busy machine. A single process runs the suites in this
 order.

@@ -5,10 +5,11 @@ import pathlib
 import re
 import urllib.request
 
-from bench.demo import addresses, cleanup, cluster
+from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
 from tests.integration.examples.test_example_chain_runs import run
+from tests.support import loaded_commands
 
 PLACES = {
     "c1": addresses.ServerAddress("c1", "central", "127.0.64.1"),
@@ -20,7 +21,7 @@ BRANCH = PLACES["n1"].address
 @contextlib.contextmanager
 def servers():
     """Start both servers, and end all their processes afterwards."""
-    with cluster.World(PLACES) as world:
+    with loaded_commands.World(PLACES) as world:
         world.root.chmod(0o711)
         try:
             run(world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}")

@@ -93,13 +93,15 @@ def python_of(program: str) -> str:
 class Commands:
     """The command line of one program, run by a fork server."""
 
-    def __init__(self, program: str, environment: Mapping[str, str], directory: pathlib.Path) -> None:
-        """They run in `directory` with `environment`."""
+    def __init__(
+        self, program: str, environment: Mapping[str, str], directory: pathlib.Path, inside: Iterable[str] = ()
+    ) -> None:
+        """The commands run in `directory` with `environment`. The prefix `inside` enters a network namespace."""
         self._environment, self._directory = dict(environment), directory
         own, other = socket.socketpair()
         script = str(pathlib.Path(__file__).with_name("fork_server.py"))
         self._server = subprocess.Popen(
-            [python_of(program), "-P", script, str(other.fileno()), program, *PRELOADED],
+            [*inside, python_of(program), "-P", script, str(other.fileno()), program, *PRELOADED],
             pass_fds=[other.fileno()],
             env=dict(environment),
             cwd=directory,

@@ -17,7 +17,8 @@ from tests.support import conditions, fake_mic
 from tiercast.api import base, routes, views
 from tiercast.common import clock
 
-CHROMIUM = shutil.which("chromium") or ""
+CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or ""
+"""The headless shell renders pages with the same engine as the whole browser, in less CPU time."""
 DISABLED_FEATURES = (
     "WebUIOmniboxPopup", "WebUIOmniboxAimPopup",  # each window would render two hidden pages for its address bar
     # The option replaces Playwright's own, so the features that Playwright disables on Linux follow.

@@ -14,20 +14,22 @@ from tests.released import system
 class World(cluster.World):
     """Leaving it ends the loaded programs, too."""
 
-    def __init__(self, places: Mapping[str, addresses.ServerAddress] = addresses.PLACES) -> None:
-        super().__init__(places)
-        self._loaded: dict[str, system.Commands] = {}
+    def __init__(
+        self, places: Mapping[str, addresses.ServerAddress] = addresses.PLACES, command_s: float | None = None
+    ) -> None:
+        super().__init__(places, command_s)
+        self._loaded: dict[tuple[str, ...], system.Commands] = {}
 
     def run(self, *words: str, given: str = "", **variables: str) -> cluster.Ran:
         """As of the demo, with a text for it to read and more environment variables. `begin` starts a Python of its
         own, for commands in the background.
         """
-        program, begun = cluster.command(), time.monotonic()
-        if program not in self._loaded:
-            self._loaded[program] = system.Commands(program, self._environment, self.root)
-        ran = self._loaded[program].run(words, given, variables, cluster.COMMAND_S)
+        program, inside, begun = cluster.command(), self.inside.get("", ()), time.monotonic()
+        if (key := (*inside, program)) not in self._loaded:
+            self._loaded[key] = system.Commands(program, self._environment, self.root, inside)
+        ran = self._loaded[key].run(words, given, self._environment | variables, self._command_s)
         if ran.code == -signal.SIGALRM:
-            raise observe.UnseenError(f"`tiercast {' '.join(words)}` has not ended after {cluster.COMMAND_S:g} s")
+            raise observe.UnseenError(f"`tiercast {' '.join(words)}` has not ended after {self._command_s:g} s")
         return cluster.Ran(words, ran.code, ran.out, ran.stderr, time.monotonic() - begun)
 
     def end(self) -> None:

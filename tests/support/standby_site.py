@@ -15,7 +15,7 @@ import msgspec
 import yaml
 
 from bench.demo import addresses, cluster
-from tests.support import conditions, store_network
+from tests.support import conditions, loaded_commands, store_network
 
 PAGES = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to"
 HEAD_OFFICE = "c1"
@@ -68,7 +68,8 @@ class Site:
         self.network = store_network.Network([HEAD_OFFICE, *self.servers])
         self.hosts = self.network.hosts
         sites = {HEAD_OFFICE: "central", **dict.fromkeys(self.servers, "north")}
-        self.world = cluster.World(
+        # A fork server can run only this version's commands.
+        self.world = (loaded_commands.World if release is None else cluster.World)(
             {name: addresses.ServerAddress(name, site, self.hosts[name]) for name, site in sites.items()}
         )
         block = re.search(r"```yaml\n(.*?)```", (PAGES / database.page).read_text(encoding="utf-8"), re.DOTALL)

@@ -7,10 +7,10 @@ import threading
 
 import pytest
 
-from bench.demo import addresses, cleanup, cluster
+from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration.examples import test_example_chain_runs as example
-from tests.support import conditions
+from tests.support import conditions, loaded_commands
 
 pytestmark = [
     pytest.mark.root,
@@ -94,7 +94,7 @@ class Branch:
 
 @pytest.fixture
 def branch():
-    with cluster.World(PLACES) as world:
+    with loaded_commands.World(PLACES) as world:
         world.root.chmod(0o711)
         try:
             running = Branch(world)

@@ -10,9 +10,10 @@ import zoneinfo
 
 import pytest
 
-from bench.demo import addresses, cleanup, cluster
+from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
+from tests.support import loaded_commands
 
 pytestmark = [
     pytest.mark.root,
@@ -32,7 +33,7 @@ PLACES = {
 
 @pytest.fixture
 def world():
-    with cluster.World(PLACES) as running:
+    with loaded_commands.World(PLACES) as running:
         running.root.chmod(0o711)
         try:
             yield running

@@ -8,9 +8,10 @@ import textwrap
 import pytest
 import yaml
 
-from bench.demo import addresses, cleanup, cluster
+from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
+from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.root, pytest.mark.system]
 GUIDE = pathlib.Path(__file__).parents[3] / "docs" / "how-to" / "branches.md"
@@ -25,7 +26,7 @@ NOT_ALLOWED, INVALID = 9, 3
 
 @pytest.fixture
 def world():
-    with cluster.World(SERVERS) as running:
+    with loaded_commands.World(SERVERS) as running:
         running.root.chmod(0o711)
         try:
             yield running
@@ -44,8 +45,8 @@ def guide_blocks(team):
 
 
 def run(world, line, token="", code=0):
-    world.inside[""] = ("env", f"TIERCAST_TOKEN={token}") if token else ()
-    ran = world.run(*shlex.split(line.removeprefix("tiercast ")))
+    variables = {"TIERCAST_TOKEN": token} if token else {}
+    ran = world.run(*shlex.split(line.removeprefix("tiercast ")), **variables)
     assert ran.code == code, ran
     return ran.out
 

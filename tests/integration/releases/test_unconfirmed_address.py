@@ -5,10 +5,10 @@ import subprocess
 import msgspec
 import pytest
 
-from bench.demo import addresses, cluster
+from bench.demo import addresses
 from coordinator.propagation.child import freshness
 from tests.integration import two_site_cluster
-from tests.support import store_network
+from tests.support import loaded_commands, store_network
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
 
@@ -47,7 +47,7 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
     places = {
         name: addresses.ServerAddress(name, site, hosts[name]) for name, site in (("c1", "central"), ("n1", "north"))
     }
-    with network, cluster.World(places) as world:
+    with network, loaded_commands.World(places) as world:
         inside = network.inside()
         world.inside = {**inside, "": inside["c1"]}
         subprocess.run([*inside["c1"], "ip", "addr", "add", f"{NEW_ADDRESS}/24", "dev", "wire"], check=True)

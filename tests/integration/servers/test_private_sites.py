@@ -7,8 +7,9 @@ import subprocess
 
 import pytest
 
-from bench.demo import addresses, cluster
+from bench.demo import addresses
 from tests.integration import two_site_cluster
+from tests.support import loaded_commands
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(shutil.which("nft") is None, reason="needs nftables")]
 
@@ -96,7 +97,7 @@ def greeting(server):
 
 
 def test_branches_behind_nat_run_their_own_roles_and_follow_a_change(network):
-    with cluster.World(PLACES) as world:
+    with loaded_commands.World(PLACES) as world:
         world.inside = {"": inside("hq"), **{name: inside(place.site) for name, place in PLACES.items()}}
 
         def run(*words):

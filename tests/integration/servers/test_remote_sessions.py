@@ -13,6 +13,7 @@ import pytest
 from bench.demo import cluster
 from tests.integration import two_site_cluster
 from tests.integration.servers import test_private_sites as nat
+from tests.support import loaded_commands
 
 pytestmark = [
     pytest.mark.root,
@@ -66,7 +67,7 @@ DOWNLOAD = (
 
 
 def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):
-    with cluster.World(PLACES) as world:
+    with loaded_commands.World(PLACES) as world:
         world.inside = {
             "": nat.inside("hq"),
             **{name: nat.inside(place.site) for name, place in PLACES.items()},

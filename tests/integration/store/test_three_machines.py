@@ -12,8 +12,8 @@ import subprocess
 
 import pytest
 
-from bench.demo import addresses, cluster
-from tests.support import conditions, installation, steady_client, store_network, store_page
+from bench.demo import addresses
+from tests.support import conditions, installation, loaded_commands, steady_client, store_network, store_page
 from tiercast.connection import contexts
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.root, pytest.mark.timeout(480)]
@@ -78,7 +78,7 @@ class Machines:
 def machines():
     with store_network.Network([*MACHINES, LAPTOP]) as network:
         places = {name: addresses.ServerAddress(name, "central", network.hosts[name]) for name in MACHINES}
-        with cluster.World(places, WITHIN_S) as world:
+        with loaded_commands.World(places, WITHIN_S) as world:
             try:
                 yield Machines(network, world)
             finally:
