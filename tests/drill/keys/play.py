@@ -10,7 +10,6 @@ import pathlib
 import random
 import re
 import sys
-import threading
 import time
 
 from tests.drill.keys import balancers, checks, faults, rewinds, schemas, settings_readers
@@ -28,10 +27,8 @@ LIST_GRACE_S = 20.0
 REVERTED = "settings/0"
 SHORT_COMMANDS = ("kill the coordinator", "cut off the coordinator")
 """A short drill writes a typo and rewinds a folder only after these faults, because each command starts a process."""
-SHORT_PAUSE_S = 3.0
+SHORT_PAUSE_S = 1.0
 """In a short drill, a workload pauses for up to this time between rounds. Otherwise the programs occupy two cores."""
-HURRY_BEFORE_S, HURRY_AFTER_S = 0.5, 1.5
-"""No workload pauses for this time before and after the start of a fault, so that the fault interrupts many calls."""
 SHOWN = 3  # violations of one check
 
 
@@ -166,8 +163,6 @@ class Drill:
                 self.system.write_document(stamp)
                 runs_commands = self.system.has_schemas and (not self.is_short or name in SHORT_COMMANDS)
                 folder = rewinds.apply(self.system, stamp) if runs_commands else None
-                if self.is_short:
-                    self._hurry()
                 self.outages.append([name, time.monotonic(), float("inf")])
                 chosen[name](self.system, rng)
                 self._wait_for_recovery(stamp)
@@ -175,11 +170,6 @@ class Drill:
                 self.counts["faults"] += 1
                 if runs_commands:
                     self.violations += schemas.write_typo(self.system) + rewinds.rewind(self.system, folder)
-
-    def _hurry(self):
-        (file := self.folder / "hurry").touch()
-        threading.Timer(HURRY_BEFORE_S + HURRY_AFTER_S, file.unlink, kwargs={"missing_ok": True}).start()
-        time.sleep(HURRY_BEFORE_S)
 
     def _count_processes(self):
         pids = {(role.rstrip("0123"), server): pid for (role, server), pid in self.system.find_processes().items()}

@@ -95,7 +95,7 @@ class Program:
                 await workload(self)
                 self.rounds[name] += 1
                 if self._pause_s:
-                    await self._pause()
+                    await self.sleep(self.random.uniform(0, self._pause_s))
             except Exception as error:  # noqa: BLE001 the drill reports every other failure
                 if not (isinstance(error, tiercast.TiercastError) and transport.is_temporary(error)):
                     self.report_failure(name, error)
@@ -103,12 +103,6 @@ class Program:
                     return
                 self.outages += 1
                 await self.sleep(0.1)
-
-    async def _pause(self):
-        """Pause between two rounds, unless a fault is about to strike."""
-        end = time.monotonic() + self.random.uniform(0, self._pause_s)
-        while (left_s := end - time.monotonic()) > 0 and not (self._folder / "hurry").exists():
-            await self.sleep(min(left_s, STATUS_S))
 
     async def follow(self):
         try:
