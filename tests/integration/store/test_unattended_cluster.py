@@ -102,7 +102,6 @@ def test_members_wait_for_each_other_and_the_first_rejoins_with_an_empty_volume(
     assert cluster.count_creations() == 1
 
 
-@pytest.mark.extended  # in the first tier, test_three_machines.py holds a lock while a member is replaced
 @pytest.mark.alone  # the lock expires in real time
 def test_a_client_writes_and_holds_a_lock_while_members_move_restart_and_lose_a_volume(cluster):
     members, client = cluster.members, cluster.client
