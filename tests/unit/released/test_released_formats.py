@@ -27,6 +27,7 @@ FORMATS_SHA256 = {
     releases.V0_6: "a45c6e9d04460a12b1f4f43b5280c377a5f6a655dbfa3de7a96f8876c4c16dac",
     releases.V0_7: "89130a894e62adb905eab5bdefc9e13565919a6b73748f0400c7afca89fa89c1",
     releases.V0_8: "fe8e78eb4ff0865caf31504dcdd2e8d3e2f6fb6d8179b8a118f6d34e1f6ca3e7",
+    releases.V0_9: "23411e056ac837cc1dce6ba448b45ca11f6c94c2cd736d131777428aacdc111c",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
