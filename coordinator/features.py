@@ -23,6 +23,7 @@ RELEASES: Final = {
     8: "0.7.0",
     9: "0.8.0",
     10: "0.9.0",
+    11: "0.10.0",
 }
 """The first release that supports each protocol version."""
 
