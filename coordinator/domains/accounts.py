@@ -107,6 +107,13 @@ class Person(msgspec.Struct, frozen=True):
         """Return the account's unique name. For an account of the master domain, the name omits the domain."""
         return qualified_name(self.name, self.domain, master)
 
+    def has_added_right(self, area: str, prefix: str) -> bool:
+        """Return whether the token has a right that only an administrator or a scope in `scopes.ADDING` gives."""
+        is_administrator = self.rank is Rank.ADMINISTRATOR
+        return (is_administrator or not self.is_demoted) and scopes.is_subset(
+            (scopes.Scope(area, prefix),), self.scopes, is_administrator=is_administrator
+        )
+
 
 NOBODY = Person("", Rank.VIEWER, "")
 """The placeholder account that is used for the coordinator's own actions and for unauthenticated callers."""

@@ -29,7 +29,11 @@ ascending order. A scope that names no access role is read-only.
 """
 DEPLOY = "deploy"
 """The scope that lets a team deploy one application; see `mic.request.deploy_rules`."""
-ADDING = frozenset({"exec", "backup", "secrets", DEPLOY})
+SCHEMA = "schema"
+"""The scope that lets a team set the schemas of the folders with a prefix of keys."""
+REVEAL = "reveal"
+"""The scope that lets a program read the values of the secrets with a prefix."""
+ADDING = frozenset({"exec", "backup", "secrets", DEPLOY, SCHEMA, REVEAL})
 """The API areas whose scopes add rights. A scope for secrets does so only if it allows writing."""
 READ, WRITE = "r", "rw"
 
@@ -97,6 +101,8 @@ def parse(text: str) -> Scope:
                 ),
             )
         return Scope(area, rest)
+    if area in {SCHEMA, REVEAL}:
+        return _parse_folder_scope(area, rest)
     prefix, _, access = rest.rpartition(":")
     if access not in {READ, WRITE, ""}:
         prefix, access = rest, ""
@@ -119,6 +125,20 @@ def parse(text: str) -> Scope:
             ),
         )
     return Scope(area, prefix, access != READ)
+
+
+def _parse_folder_scope(area: str, prefix: str) -> Scope:
+    """Such a scope has no read-only form, which other code would take for a scope that adds no rights."""
+    is_folder = prefix.endswith("/") and prefix.isprintable()
+    if is_folder and area == SCHEMA:
+        prefix = key_names.absolute(prefix)
+    is_valid = is_folder and (prefix.startswith(key_names.ROOT) if area == SCHEMA else not prefix.startswith("/"))
+    if not is_valid or len(prefix.encode()) > limits.STORE_KEY_BYTES:
+        raise errors.UsageError(
+            f"invalid scope {f'{area}:{prefix}'.removesuffix(':')[:80]!r}",
+            hint=f"name a folder with its final slash and nothing after it, as in {area}:shop/",
+        )
+    return Scope(area, prefix)
 
 
 def can_access(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:

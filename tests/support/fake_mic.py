@@ -198,6 +198,7 @@ GOOD: dict[str, Any] = {
     base.Verb.SECRET_ROTATE: secrets.Rotated((secrets.NewVersion("db/b001", 3, False),)),
     base.Verb.SECRET_REMOVE: secrets.Removed("db/b001", 2),
     base.Verb.SECRET_REVEAL: secrets.Value("db/b001", 2, b"\xffvalue"),
+    base.Verb.REVEAL_FOLDER: secrets.Folder(state="1", values=(secrets.Value("db/b001", 2, b"value"),)),
     base.Verb.EXEC_TARGETS: remote.Targets((remote.Target("n1", "north", True, "support"),)),
     base.Verb.EXEC_START: remote.Sessions((remote.Session("n1", "running"),)),
     base.Verb.EXEC_OPEN: remote.Sessions((remote.Session("n1", "running"),)),

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tiercast.api import base, browsing, kv
+from tiercast.api import base, browsing, kv, readers
 
 ITEM = kv.Item(key="/kv/app/leader", value="n1", create_revision=41, mod_revision=42, version=2, lease=7)
 LEASE = kv.Lease(lease=7, ttl_s=10.0, left_s=8.5, holder="admin")
@@ -12,6 +12,9 @@ GOOD: dict[str, Any] = {
         items=(browsing.KeySummary(key=ITEM.key, mod_revision=42, size_bytes=2, lease=7, left_s=8.5),)
     ),
     base.Verb.KV_CHECK: kv.Checked(),
+    base.Verb.KV_SCHEMAS: kv.FolderSchemas(),
+    base.Verb.KV_ACK: readers.Acked(),
+    base.Verb.KV_READERS: readers.Readers(revision=1),
     base.Verb.KV_SEARCH: browsing.Found(keys=(ITEM.key,), total=1),
     base.Verb.STORE: browsing.StoreView(
         backend="raft",

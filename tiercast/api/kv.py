@@ -132,6 +132,24 @@ class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """Marks a put with a lease as a service registration, which does not start a history."""
 
 
+class FolderGuard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Requires that a folder still has `count` keys, and that neither these keys nor the folder's own schema have
+    changed after `revision`. Keys with a lease and the keys of servers do not count.
+    """
+
+    prefix: str
+    revision: int
+    count: int
+
+
+class SchemaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Gives a folder a schema of its own, which makes it an owned folder."""
+
+    prefix: str
+    text: str | None
+    """The JSON Schema as JSON text, or null to remove the folder's schema."""
+
+
 class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A transaction. If all conditions hold, `success` is executed, and otherwise `failure`. All operations take
     effect atomically at one revision.
@@ -140,6 +158,10 @@ class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     compare: tuple[Compare, ...] = ()
     success: tuple[Operation, ...] = ()
     failure: tuple[Operation, ...] = ()
+    folder: FolderGuard | msgspec.UnsetType = msgspec.UNSET
+    """A further condition. Unlike those in `compare`, it notices a new key."""
+    schema: SchemaChange | msgspec.UnsetType = msgspec.UNSET
+    """Takes effect with `success`. It needs `folder`, and all of the folder's resulting keys must fit the schema."""
 
 
 class Response(msgspec.Struct, frozen=True, kw_only=True):
@@ -252,6 +274,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """The prefixes of `keys.schemas`."""
     txn_conditions: int = limits.KV_TXN_OPERATIONS // 2
     """How many conditional writes fit into one transaction."""
+    guarded_keys: int = 0
+    """How many keys the `folder` of a transaction may have, or 0 if the coordinator lacks that condition."""
 
 
 class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -299,6 +323,8 @@ class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """The text of every key that the folder would have, by its name relative to the folder."""
     partial: bool = False
     """Whether the folder may have further keys, so that the rules across keys do not apply."""
+    schema: SchemaChange | msgspec.UnsetType = msgspec.UNSET
+    """Check the keys as if this change had been made."""
 
 
 class SchemaProblem(msgspec.Struct, frozen=True, kw_only=True):
@@ -312,6 +338,25 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     """The rules across keys are checked only if each key is valid by itself."""
 
     problems: tuple[SchemaProblem, ...] = ()
+
+
+class ReadSchemas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Asks for the schemas that apply to any key that starts with `key`."""
+
+    key: str = ""
+
+
+class FolderSchema(msgspec.Struct, frozen=True, kw_only=True):
+    prefix: str
+    """The absolute name of the folder, with its final slash."""
+    text: str
+    """The JSON Schema as JSON text."""
+    owned: bool = False
+    """Whether the schema belongs to the folder. Otherwise, it comes from `keys.schemas` in the document."""
+
+
+class FolderSchemas(msgspec.Struct, frozen=True, kw_only=True):
+    schemas: tuple[FolderSchema, ...] = ()
 
 
 class ReadPast(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -334,6 +379,10 @@ class Past(msgspec.Struct, frozen=True, kw_only=True):
     """If the entries may be wrong or incomplete, the reason."""
     purged: tuple[str, ...] = ()
     """The keys and prefixes that have been purged since then."""
+    schemas: tuple[SchemaChange, ...] | msgspec.UnsetType = msgspec.UNSET
+    """For a prefix, the changes that would give each owned folder within it the schema that it had then."""
+    time_warning: str | msgspec.UnsetType = msgspec.UNSET
+    """If the recorded times run backwards, why `time_ms` may have selected the wrong revision."""
 
 
 class DropHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -84,6 +84,23 @@ class Value(msgspec.Struct, frozen=True):
         return f"Value(name={self.name!r}, version={self.version})"
 
 
+class ReadFolder(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Reads the current values of the secrets whose names begin with `prefix`, which must end with a slash."""
+
+    prefix: str
+    known: str = ""
+    """The field `state` of an earlier response."""
+
+
+class Folder(msgspec.Struct, frozen=True, kw_only=True):
+    state: str
+    """Changes whenever a secret in the folder is added, rotated or removed."""
+    values: tuple[Value, ...] | None = None
+    """Null if `state` is the one that the caller already knows."""
+    withheld: tuple[str, ...] = ()
+    """The secrets in the folder that single sign-on or a receiver of notifications uses."""
+
+
 class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     prefix: str = ""
     """Include only the secrets whose names begin with this text."""

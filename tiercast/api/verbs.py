@@ -67,6 +67,9 @@ class Verb(enum.StrEnum):
     KV_BROWSE = "kv.browse"
     KV_CHECK = "kv.check"
     KV_SEARCH = "kv.search"
+    KV_SCHEMAS = "kv.schemas"
+    KV_ACK = "kv.ack"
+    KV_READERS = "kv.readers"
     ENROLL = "servers.enroll"
     LINE_CREATE = "join.create"
     LINES = "join.list"
@@ -134,6 +137,7 @@ class Verb(enum.StrEnum):
     SECRET_ROTATE = "secrets.rotate"  # noqa: S105 the name of a verb
     SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
     SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
+    REVEAL_FOLDER = "reveal.folder"
     NOTIFY_TEST = "cfg.notify-test"
     ADOPT = "cfg.adopt"
     OVERWRITE = "cfg.overwrite"

@@ -198,6 +198,10 @@ class Schemas:
         self.prefixes = tuple(self._written)
         self._folders: dict[bytes, Folder] = {}
 
+    def written(self, prefix: bytes) -> Mapping[str, Any]:
+        """Return the schema of one of `prefixes` as its author wrote it."""
+        return self._written[prefix]
+
     def folder(self, key: bytes) -> Folder:
         """Return the schema for a key that starts with one of `prefixes`."""
         prefix = next(filter(key.startswith, self.prefixes))

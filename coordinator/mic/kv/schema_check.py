@@ -1,6 +1,7 @@
 """Checks keys against their schemas without writing them. No stored value is read."""
 
 import anyio.lowlevel
+import msgspec
 
 from coordinator.mic.keyspace import key_access, schema_problems
 from coordinator.mic.kv import operations
@@ -30,3 +31,20 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
             problems += schemas.folder(own).problems_across_keys(folder, inside)
             await anyio.lowlevel.checkpoint()
     return kv.Checked(problems=tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems))
+
+
+async def list_schemas(
+    ctx: context.RequestContext, caller: context.Caller, request: kv.ReadSchemas
+) -> kv.FolderSchemas:
+    """Return the schemas at, above and below a prefix. Raises `NotAllowedError` unless the caller may read it."""
+    access = operations.Access(ctx, caller)
+    key = access.prefix(request.key, "", writes=False)
+    access.space.follow_document()
+    schemas = access.space.schemas
+    return kv.FolderSchemas(
+        schemas=tuple(
+            kv.FolderSchema(prefix=prefix.decode(), text=msgspec.json.encode(schemas.written(prefix)).decode())
+            for prefix in schemas.prefixes
+            if key.startswith(prefix) or prefix.startswith(key)
+        )
+    )

@@ -166,6 +166,11 @@ async def create(
                 f"cannot create a token with the role {rank.label}, because {person.name} only has the role "
                 f"{person.rank.label}"
             )
+        if request.scopes and rank is accounts.Rank.VIEWER and any(one.area == scopes.SCHEMA for one in token_scopes):
+            raise errors.UsageError(
+                "a token with the role viewer cannot set a schema",
+                hint="name an account with the role operator, or a new account",
+            )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
         wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note, has_certificate=bool(public))
@@ -189,13 +194,17 @@ async def create(
 async def _missing_team_account(
     ctx: context.RequestContext, caller: context.Caller, domain: str, request: apitypes_people.CreateToken
 ) -> accounts.PersonRecord | None:
-    """Return a new service account with the role viewer, if a token with the scope `deploy:NAME` names an account that
-    does not exist. Raises `UsageError` outside the master domain, whose accounts could not use the scope.
+    """Return a new service account, if a token with the scope `deploy`, `schema` or `reveal` names an account that does
+    not exist. Raises `UsageError` if the accounts of the domain could not use the scope.
     """
-    if not scopes.deployed_applications(parse_scopes(request.scopes)):
+    requested = parse_scopes(request.scopes)
+    areas = {scope.area for scope in requested} & {scopes.DEPLOY, scopes.SCHEMA, scopes.REVEAL}
+    if not areas:
         return None
-    if domain != ctx.master_domain:
-        raise errors.UsageError(f"only accounts of the master domain {ctx.master_domain} can deploy applications")
+    if domain != ctx.master_domain and areas != {scopes.SCHEMA}:
+        action = "deploy applications" if scopes.DEPLOY in areas else "read secrets"
+        raise errors.UsageError(f"only accounts of the master domain {ctx.master_domain} can {action}")
+    writes_keys = areas != {scopes.DEPLOY} and scopes.can_access(requested, "kv", writes=True)
     name = request.name
     if not name or name.startswith(sso.NAME_PREFIX) or await accounts.find(ctx.store, domain, name):
         return None
@@ -203,7 +212,7 @@ async def _missing_team_account(
     return accounts.PersonRecord(
         domain,
         stored_accounts.validate_name(name),
-        accounts.Rank.VIEWER,
+        accounts.Rank.OPERATOR if writes_keys else accounts.Rank.VIEWER,
         made=ctx.clock.wall(),
         by=caller.name,
     )
@@ -211,7 +220,8 @@ async def _missing_team_account(
 
 def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> accounts.Scopes:
     """Parse and validate a list of scopes. `inherited` applies if the list is empty. Raises `UsageError` if the
-    list is invalid. The scope `deploy:NAME` brings `cfg:r` along, without which no command can follow a rollout.
+    list is invalid. The scope `deploy:NAME` brings `cfg:r` along, without which no command can follow a rollout, and
+    `schema:PREFIX` brings `kv:PREFIX:rw`.
     """
     if len(texts) > limits.SCOPES_PER_TOKEN:
         raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
@@ -227,6 +237,11 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
                 f"the scope {str(scope)!r} must specify the highest role that the token may grant",
                 hint=f"use {examples}; or use {scope.area}:r for read-only access",
             )
+    for scope in token_scopes if texts else ():
+        if scope.area == scopes.SCHEMA and not scopes.is_subset(
+            keys := (scopes.Scope("kv", scope.prefix),), token_scopes
+        ):
+            token_scopes += keys
     if (
         texts
         and scopes.deployed_applications(token_scopes)

@@ -104,7 +104,7 @@ def area(verb: str) -> str:
     return verb.partition(".")[0]
 
 
-AREAS = scopes.KEYED | {scopes.DEPLOY} | {area(verb) for verb in base.Verb}
+AREAS = scopes.KEYED | {scopes.DEPLOY, scopes.SCHEMA} | {area(verb) for verb in base.Verb}
 """All areas of the API that a token's scope may name. An area is the part of an operation's name before the dot."""
 
 

@@ -1,0 +1,77 @@
+"""Defines the requests with which programs acknowledge their settings, and with which users list those programs."""
+
+from typing import Annotated
+
+import msgspec
+
+from tiercast.common import decoding, limits
+
+REPORT_S = 20.0  # between the reports of a program whose settings do not change
+
+_Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
+
+
+class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """Reports which settings one process uses. The active coordinator keeps the last report in memory."""
+
+    prefix: str
+    id: Annotated[str, msgspec.Meta(min_length=1, max_length=limits.NAME_CHARACTERS)]
+    """A random name for the reader. A forked process chooses a new one."""
+    number: int = 0
+    """Rises with each report of the reader, so that a delayed report cannot replace a later one."""
+    host: _Name = ""
+    program: _Name = ""
+    pid: int = 0
+    revision: int = 0
+    """The store revision at which the settings in use were read, or 0 if the program has no valid settings."""
+    rejected: int = 0
+    """If the program has rejected the latest keys that it has read, their store revision."""
+    reason: _Name = ""
+    closed: bool = False
+    """Whether the program has stopped following the folder."""
+
+
+class Acked(msgspec.Struct, frozen=True, kw_only=True):
+    next_s: float = REPORT_S
+    """When the program should report again if nothing changes."""
+
+
+class ListReaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Lists the programs that read a folder, a part of it or a folder above it. The response is sent as soon as the
+    list is complete and no program is waiting, or after `wait_s` seconds.
+    """
+
+    prefix: str = ""
+    wait_s: float = 0.0
+
+
+class Reader(msgspec.Struct, frozen=True, kw_only=True):
+    """One process, compared with the last change of the folder that it reads."""
+
+    prefix: str
+    host: str
+    program: str
+    pid: int
+    state: Annotated[str, decoding.open_enum("current", "waiting", "rejected", "silent")]
+    revision: int = 0
+    rejected: int = 0
+    reason: str = ""
+    age_s: float = 0.0
+    """The time since the last report."""
+
+
+class Readers(msgspec.Struct, frozen=True, kw_only=True):
+    """The counts cover all programs, even if `readers` lists only some of them."""
+
+    revision: int
+    """The store revision of the folder's last change, or a later one if that is not known."""
+    current: int = 0
+    waiting: int = 0
+    rejected: int = 0
+    silent: int = 0
+    readers: tuple[Reader, ...] = ()
+    """The programs that are not current come first."""
+    collecting_s: float = 0.0
+    """After a failover, the time until every running program must have reported."""
+    overflow: bool = False
+    """Whether reports have been dropped because there are too many programs."""
