@@ -140,6 +140,10 @@ class FolderGuard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     prefix: str
     revision: int
     count: int
+    lenient: bool = False
+    """Ignore `count`, and all writes except those of transactions that have a `folder` too. The condition then suits a
+    folder of any size, and one with a busy key. It fails if the leader has changed after `revision`.
+    """
 
 
 class SchemaChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -159,7 +163,7 @@ class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     success: tuple[Operation, ...] = ()
     failure: tuple[Operation, ...] = ()
     folder: FolderGuard | msgspec.UnsetType = msgspec.UNSET
-    """A further condition. Unlike those in `compare`, it notices a new key."""
+    """A further condition, which notices a new key. The transaction must write only in this folder, without a TTL."""
     schema: SchemaChange | msgspec.UnsetType = msgspec.UNSET
     """Takes effect with `success`. It needs `folder`, and all of the folder's resulting keys must fit the schema."""
 
@@ -265,13 +269,13 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     former_outboxes: tuple[str, ...] = ()
     """The outbox prefixes of earlier documents, under which only servers write entries."""
     history_prefixes: tuple[str, ...] = ()
-    """The prefixes of `keys.history`."""
+    """The prefixes of `keys.history`, and the owned folders."""
     history_entries: int = 0
     """The entries of all histories. They are not a part of `keys`, but count against `quota_keys` too."""
     history_bytes: int = 0
     """The part of `size_bytes` that the histories use."""
     schema_prefixes: tuple[str, ...] = ()
-    """The prefixes of `keys.schemas`."""
+    """The prefixes of `keys.schemas`, and the owned folders."""
     txn_conditions: int = limits.KV_TXN_OPERATIONS // 2
     """How many conditional writes fit into one transaction."""
     guarded_keys: int = 0
@@ -289,9 +293,11 @@ class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class HistoryEntry(Pair, frozen=True, kw_only=True):
-    """One change of a key. An entry of the type `gap` says that changes may be missing at its place."""
+    """One change of a key. An entry of the type `gap` says that changes may be missing at its place. In an entry of
+    the type `schema`, the key is an owned folder, and the value is its new schema, or empty if the schema was removed.
+    """
 
-    type: Annotated[str, decoding.open_enum("put", "delete", "expire", "gap")]
+    type: Annotated[str, decoding.open_enum("put", "delete", "expire", "gap", "schema")]
     revision: int = 0
     """The store revision of the change, or 0 if it is unknown."""
     time: float | None = None
@@ -306,7 +312,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     revision: int
     recorded: bool
-    """Whether `keys.history` covers the key, or a part of the prefix."""
+    """Whether `keys.history` or an owned folder covers the key, or a part of the prefix."""
     entries: tuple[HistoryEntry, ...] = ()
     mod_revision: int = 0
     """For a single key, its current revision, or 0 if the key does not exist."""

@@ -125,6 +125,7 @@ KV_PAGE_KEYS = 1000
 KV_HISTORY_ENTRIES = 20  # of each key under `keys.history`
 KV_HISTORY_DELETED_S = 30 * 86400.0  # for which a deleted key keeps its history
 KV_SCHEMAS = 64  # every write is compared with each of their prefixes
+KV_OWNED_FOLDERS = 256  # as above
 KV_CHECKED_KEYS = 10_000  # that one plan or one request checks against a schema
 KV_SCHEMA_BYTES = 64 * 1024  # of one schema as JSON; every server receives it with the document
 KV_HISTORY_PREFIXES = 64  # every write is compared with each of them
