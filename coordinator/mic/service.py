@@ -49,7 +49,7 @@ from coordinator.propagation.protocol import events, join_messages, messages, ob
 from coordinator.store import port
 from coordinator.support import connection_errors
 from tiercast import errors
-from tiercast.api import base
+from tiercast.api import base, readers
 from tiercast.api import kv as kv_types
 from tiercast.common import limits, redaction
 
@@ -59,7 +59,7 @@ BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
 SETTLE_POLL_S = 0.1
 ANSWERED_S = 0.1  # sending a response takes about a millisecond
 AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
-_AFTER_WAIT = (kv_types.Watched, kv_types.Turn)
+_AFTER_WAIT = (kv_types.Watched, kv_types.Turn, readers.Readers)
 _V = base.Verb
 _PRESUMING = frozenset({_V.KV_GET, _V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_GRANT, _V.KV_REVOKE})
 """The operations that change nothing before their first transaction, which can therefore check the token."""

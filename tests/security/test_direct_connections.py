@@ -53,6 +53,7 @@ def requests_for(key):
         V.KV_GRANT: kv.Grant(ttl_s=60),
         V.KV_KEEPALIVE: {"lease": 999_999},
         V.KV_REVOKE: {"lease": 999_999},
+        V.KV_ACK: {"prefix": f"{key}/", "id": "a"},
     }
     assert same.keys() == leader.VERBS
     yield from ((verb, body, verb, body) for verb, body in same.items())

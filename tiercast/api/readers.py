@@ -7,6 +7,7 @@ import msgspec
 from tiercast.common import decoding, limits
 
 REPORT_S = 20.0  # between the reports of a program whose settings do not change
+ATTEMPT_S = 5.0  # the longest time for one attempt to report, and again the longest pause after a failed one
 
 _Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
 
@@ -28,7 +29,11 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """If the program has rejected the latest keys that it has read, their store revision."""
     reason: _Name = ""
     closed: bool = False
-    """Whether the program has stopped following the folder."""
+    """Whether the program has stopped following the folder, or has failed to start."""
+    keys: int = 0
+    """The number of keys in the folder at `rejected`, or else at `revision`, without those that are named after their
+    lease. It tells the coordinator whether a key has been deleted since.
+    """
 
 
 class Acked(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,7 +51,7 @@ class ListReaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class Reader(msgspec.Struct, frozen=True, kw_only=True):
-    """One process, compared with the last change of the folder that it reads."""
+    """One process, compared with the keys of the folder that it reads."""
 
     prefix: str
     host: str
@@ -64,7 +69,7 @@ class Readers(msgspec.Struct, frozen=True, kw_only=True):
     """The counts cover all programs, even if `readers` lists only some of them."""
 
     revision: int
-    """The store revision of the folder's last change, or a later one if that is not known."""
+    """The store revision with whose keys the programs were compared."""
     current: int = 0
     waiting: int = 0
     rejected: int = 0

@@ -16,7 +16,7 @@ from tiercast.api import base, frames, kv, routes
 
 _V = base.Verb
 VERBS: Final = frozenset(
-    {_V.KV_GET, _V.KV_WATCH, _V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_GRANT, _V.KV_KEEPALIVE, _V.KV_REVOKE}
+    {_V.KV_GET, _V.KV_WATCH, _V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_GRANT, _V.KV_KEEPALIVE, _V.KV_REVOKE, _V.KV_ACK}
 )
 """The operations of the route table that a direct connection offers. Every web role offers them too."""
 assert all(routes.BY_VERB[verb].path.startswith(routes.KV) for verb in VERBS)

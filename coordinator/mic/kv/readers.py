@@ -1,20 +1,138 @@
-"""Receives the acknowledgements of the programs that follow settings, and lists those programs."""
+"""Receives the acknowledgements of the programs that follow settings, and lists those programs.
 
-from coordinator.mic.kv import operations
+The reports exist only in the memory of the active coordinator. A report costs the same for any number of programs, and
+a write costs nothing: the folders are read only when somebody asks for the list.
+"""
+
+import collections
+import heapq
+
+import anyio
+import anyio.lowlevel
+import msgspec
+
+from coordinator.mic.keyspace import key_access
+from coordinator.mic.kv import operations, reader_table
 from coordinator.mic.request import context
+from coordinator.mic.state import bootstrap, keys
+from tiercast import errors
 from tiercast.api import readers
+from tiercast.common import key_names, limits
+
+COLLECTING_S = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may still go to the previous leader
+LISTED = 1000  # programs in one response
+RECOUNT_S = 0.5  # the least time between two counts that only the silence of a program causes
+_ORDER = {reader_table.REJECTED: 0, reader_table.WAITING: 1, reader_table.SILENT: 2, reader_table.CURRENT: 3}
+_ACKED = readers.Acked()
+
+_Found = list[tuple[str, reader_table.Key, reader_table.Entry]]
+
+
+class Reports:
+    """The programs that have reported to this leader, and the requests that wait for them."""
+
+    def __init__(self) -> None:
+        self.table = reader_table.Table()
+        self.waits: dict[anyio.Event, dict[reader_table.Key, reader_table.Folder]] = {}
+        """The programs that each request still waits for. Its event is set when none is left."""
+
+
+def collecting_s(ctx: context.RequestContext) -> float:
+    """Return the time until every program that reported to an earlier leader must have reported to this one."""
+    if ctx.leadership is not None and (ctx.state.version.generation, ctx.leadership.term) == (bootstrap.GENERATION, 1):
+        return 0.0
+    return max(0.0, ctx.began_at + COLLECTING_S - ctx.clock.monotonic())
 
 
 async def acknowledge(ctx: context.RequestContext, caller: context.Caller, request: readers.Ack) -> readers.Acked:
-    """Raises `NotAllowedError` unless the caller may read the folder."""
-    operations.Access(ctx, caller).prefix(request.prefix, "", writes=False)
-    return readers.Acked()
+    """Raises the errors of `record`."""
+    record(ctx, caller, request)
+    return _ACKED
+
+
+def record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack) -> None:
+    """Record a report. Raises `NotAllowedError` unless the caller may read the folder, and `BusyError` above the
+    token's rate limit for reports, which is separate from that for keys.
+    """
+    ctx.require_writable()
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    now, reports = ctx.clock.monotonic(), ctx.component(Reports)
+    if not ctx.kv.rates.try_acquire((caller.person.token, Reports), ctx.kv.pace, now):
+        raise errors.BusyError(f"too many reports with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)")
+    folder = key_access.full_prefix(key_access.decode_text(ack.prefix, ""))
+    key_access.Rights(caller.person, ctx.master_domain).check_read(folder)
+    if not ack.prefix.startswith(key_names.ROOT):
+        ack = msgspec.structs.replace(ack, prefix=folder.decode())
+    if not (ack.prefix.startswith(key_names.ROOT) and ack.prefix.endswith("/")):
+        raise errors.UsageError(f"invalid folder {key_access.format_key(folder)!r}", hint="name a folder such as shop/")
+    key = reports.table.report(caller.name, ack, now)
+    for answered, pending in reports.waits.items():
+        if key in pending:
+            entry = reports.table.by_folder.get(ack.prefix, {}).get(key)
+            if entry is None or entry.state(pending[key], now) != reader_table.WAITING:
+                del pending[key]
+                if not pending:
+                    answered.set()
 
 
 async def list_readers(
     ctx: context.RequestContext, caller: context.Caller, request: readers.ListReaders
 ) -> readers.Readers:
-    """Raises `NotAllowedError` unless the caller may read the folder."""
-    access = operations.Access(ctx, caller)
-    access.prefix(request.prefix, "", writes=False)
-    return readers.Readers(revision=access.space.usage.revision)
+    """Raises `NotAllowedError` unless the caller may read the keys with the prefix."""
+    access, reports = operations.Access(ctx, caller), ctx.component(Reports)
+    prefix = access.prefix(request.prefix, "", writes=False).decode()
+    deadline = ctx.clock.monotonic() + min(request.wait_s, operations.WAIT_S)
+    folders: dict[str, reader_table.Folder] = {}
+    revision = (await ctx.store.scan(keys.LEASE, limit=1)).revision
+    while True:
+        while unread := [name for name in reports.table.folders(prefix) if name not in folders]:
+            for name in unread:
+                folders[name] = reader_table.summarize(await ctx.store.scan(name.encode()))
+                access.charge(folders[name].keys)
+                await anyio.lowlevel.checkpoint()
+        ctx.require_writable().check_term()
+        now, incomplete_s = ctx.clock.monotonic(), collecting_s(ctx)
+        reports.table.expire(now)
+        found = [
+            (state, key, entry)
+            for name, folder in folders.items()
+            for key, entry in reports.table.by_folder.get(name, {}).items()
+            if (state := entry.state(folder, now))
+        ]
+        waiting = {key: entry for state, key, entry in found if state == reader_table.WAITING}
+        if now >= deadline or not (waiting or incomplete_s):
+            counts = collections.Counter(state for state, _, _ in found)
+            return readers.Readers(
+                revision=revision,
+                readers=_describe(found, access.rights.prefixes(writes=False), now),
+                collecting_s=incomplete_s,
+                overflow=reports.table.has_overflow(prefix),
+                **counts,
+            )
+        silent_s = min((entry.silent_at for entry in waiting.values()), default=now) - now
+        answered = anyio.Event()
+        reports.waits[answered] = {key: folders[entry.ack.prefix] for key, entry in waiting.items()}
+        try:
+            with anyio.move_on_after(min(deadline - now, incomplete_s or max(silent_s, RECOUNT_S))):
+                await answered.wait()
+        finally:
+            del reports.waits[answered]
+
+
+def _describe(found: _Found, readable: tuple[bytes, ...], now: float) -> tuple[readers.Reader, ...]:
+    """A reason can quote any value of the program's folder, so only a reader of that whole folder gets it."""
+    first = heapq.nsmallest(LISTED, found, key=lambda one: (_ORDER[one[0]], one[2].ack.host, one[2].ack.pid))
+    return tuple(
+        readers.Reader(
+            prefix=(ack := entry.ack).prefix,
+            host=ack.host,
+            program=ack.program,
+            pid=ack.pid,
+            state=state,
+            revision=ack.revision,
+            rejected=ack.rejected,
+            reason=ack.reason if ack.reason and ack.prefix.encode().startswith(readable) else "",
+            age_s=round(now - entry.reported_at, 1),
+        )
+        for state, _, entry in first
+    )

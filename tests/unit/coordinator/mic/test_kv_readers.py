@@ -1,0 +1,167 @@
+"""The acknowledgements of programs: their list, the wait for them, and the problems of lasting rejections."""
+
+import anyio
+import pytest
+
+from coordinator.mic.kv import reader_table
+from coordinator.mic.kv import readers as kv_readers
+from tests.support import mic_world, people_world
+from tiercast.api import base, kv, readers
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+
+
+class System:
+    def __init__(self, world, mic):
+        self.world, self.mic = world, mic
+
+    async def call(self, verb, body, **options):
+        code, response = await self.world.ask(self.mic, verb, body, **options)
+        return code or response
+
+    async def put(self, key, **options):
+        return (await self.call(Verb.KV_PUT, kv.Put(key=key, value="1", **options)))["revision"]
+
+    async def ack(self, reader, token=None, **fields):
+        ack = readers.Ack(**{"prefix": "shop/", "id": reader, "host": reader, "program": "shop", "keys": 1} | fields)
+        return await self.call(Verb.KV_ACK, ack, token=token or self.world.token.text)
+
+    async def listing(self, prefix="shop/", wait_s=0.0, **options):
+        return await self.call(Verb.KV_READERS, readers.ListReaders(prefix=prefix, wait_s=wait_s), **options)
+
+    async def states(self, prefix="shop/"):
+        return {one["host"]: one["state"] for one in (await self.listing(prefix))["readers"]}
+
+    async def token(self, name, scope):
+        await self.world.add(self.mic, name)
+        return await self.world.new_token(self.mic, name, scopes=(scope,))
+
+    def skip(self, seconds):
+        """Age the reports. Advancing the clock would end the leadership."""
+        self.mic.ctx.began_at -= seconds
+        table = self.mic.ctx.component(kv_readers.Reports).table
+        for entry in (entry for own in table._by_account.values() for entry in own.values()):
+            entry.reported_at -= seconds
+            entry.silent_at -= seconds
+            entry.rejecting_since -= seconds
+
+
+@pytest.fixture
+async def system():
+    world = people_world.World()
+    async with world.running() as (mic, _tree):
+        yield System(world, mic)
+
+
+async def test_a_program_waits_only_after_a_change_of_its_own_settings(system):
+    await system.put("shop/web/a")
+    revision = await system.put("shop/db/a")
+    await system.ack("all", revision=revision, keys=2)
+    await system.ack("web", revision=revision, prefix="shop/web/")
+    await system.ack("other", revision=revision, prefix="shopping/", keys=0)
+    lease = (await system.call(Verb.KV_GRANT, kv.Grant(ttl_s=60)))["lease"]
+    await system.put(f"shop/lock/{lease:x}", lease=lease)
+    assert await system.states() == await system.states("shop/web/") == {"all": "current", "web": "current"}
+    await system.call(Verb.KV_DELETE, kv.Delete(key="shop/db/a"))
+    assert await system.states() == {"all": "waiting", "web": "current"}
+
+
+async def test_a_wait_ends_with_the_last_answer_and_includes_a_program_that_starts_during_it(system):
+    old = await system.put("shop/a")
+    for reader in "abc":
+        await system.ack(reader, revision=old)
+    new, waits, results = await system.put("shop/a"), system.mic.ctx.component(kv_readers.Reports).waits, []
+
+    async def wait():
+        results.append(await system.listing(wait_s=25))
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(wait)
+        await mic_world.until(lambda: waits)
+        await system.ack("a", revision=new)
+        await system.ack("b", revision=old, rejected=new, reason="too large")
+        await system.ack("late", revision=old)
+        await system.ack("c", revision=old, closed=True)
+        await mic_world.until(lambda: [key[2] for pending in waits.values() for key in pending] == ["late"])
+        await system.ack("late", revision=new)
+    (result,) = results
+    assert (result["current"], result["waiting"], result["rejected"], result["collecting_s"]) == (2, 0, 1, 0)
+    assert (result["readers"][0]["host"], result["readers"][0]["reason"]) == ("b", "too large")
+    assert not waits
+
+
+async def test_a_program_that_stops_reporting_is_silent_and_later_forgotten(system):
+    await system.ack("a", revision=await system.put("shop/a"))
+    system.skip(reader_table.SILENT_S)
+    assert await system.states() == {"a": "silent"}
+    system.skip(reader_table.FORGET_S)
+    assert await system.states() == {}
+
+
+async def test_a_delayed_report_does_not_revive_a_closed_reader(system):
+    revision = await system.put("shop/a")
+    await system.ack("a", revision=revision, number=2, closed=True)
+    await system.ack("a", revision=revision, number=1)
+    assert await system.states() == {}
+
+
+async def test_failed_starts_count_once_until_the_program_starts_or_the_keys_change(system):
+    revision = await system.put("shop/a")
+    for attempt in "123":
+        for host in "ab":
+            await system.ack(attempt + host, host=host, rejected=revision, closed=True)
+    assert (await system.listing())["rejected"] == 2
+    await system.ack("a", revision=revision)
+    assert await system.states() == {"a": "current", "b": "rejected"}
+    await system.put("shop/a")
+    assert await system.states() == {"a": "waiting"}
+
+
+async def test_a_reason_needs_the_right_to_read_the_whole_folder_and_no_account_replaces_anothers_report(system):
+    whole, part = await system.token("whole", "kv:shop/:r"), await system.token("part", "kv:shop/web/:r")
+    revision = await system.put("shop/web/a")
+    await system.ack("a", whole, rejected=revision, reason="password: 1234")
+    assert await system.ack("a", part, revision=revision) == "not_allowed"
+    assert await system.listing(token=part) == "not_allowed"
+    await system.ack("a", revision=revision)
+    for token, reason in ((whole, "password: 1234"), (part, "")):
+        listed = (await system.listing("shop/web/", token=token))["readers"]
+        assert [(one["state"], one["reason"]) for one in listed] == [("rejected", reason), ("current", "")]
+
+
+@pytest.mark.parametrize("prefix", ["shop", "/config/", "/acks/"])
+async def test_a_report_must_name_a_folder_of_users_keys(system, prefix):
+    assert await system.ack("a", prefix=prefix) == "usage"
+
+
+async def test_reports_write_nothing_and_have_their_own_rate_limit(system):
+    revision, space = await system.put("shop/a"), system.mic.ctx.kv
+    space.pace = space.pace._replace(burst=3, every_s=1e6)
+    space.rates = type(space.rates)()
+    audited = system.mic.ctx.state.audit_next
+    assert [await system.ack("a", revision=revision) for _ in range(4)] == [*3 * [{"next_s": 20.0}], "busy"]
+    assert (await system.listing())["current"] == 1
+    assert system.mic.ctx.state.audit_next == audited
+
+
+async def test_dropped_reports_mark_only_the_folders_that_they_may_concern(system):
+    system.mic.ctx.component(kv_readers.Reports).table = reader_table.Table(1)
+    for reader in "ab":
+        await system.ack(reader, revision=1)
+    assert [(await system.listing(prefix))["overflow"] for prefix in ("shop/", "", "billing/")] == [True, True, False]
+
+
+async def test_a_new_leader_says_that_it_is_collecting_and_recognises_an_old_read_of_unchanged_keys():
+    world = people_world.World()
+    async with world.running() as (mic, _tree):
+        revision = await System(world, mic).put("shop/a")
+        await mic.ctx.leadership.release()
+    async with world.running() as (mic, _tree):
+        system = System(world, mic)
+        await system.ack("a", revision=revision)
+        await system.ack("b", revision=revision, keys=2)
+        assert await system.states() == {"a": "current", "b": "waiting"}
+        assert (await system.listing())["collecting_s"] == kv_readers.COLLECTING_S
+        system.skip(kv_readers.COLLECTING_S)
+        assert (await system.listing())["collecting_s"] == 0
