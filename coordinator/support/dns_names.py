@@ -5,17 +5,30 @@ working when it gets a new address. The module is pure.
 """
 
 import re
+from collections.abc import Iterable
 
 from tiercast.common import endpoints
 
 WILDCARD = "0.0.0.0"  # noqa: S104 see above
 _NAME = re.compile(r"(?!auto$)([\w-]+\.)*[A-Za-z][\w-]*", re.ASCII)
 """The last label begins with a letter, so that a mistyped IP address is no name."""
+_SERVICE = re.compile(r"(?P<long>(?P<name>[^.]+)\.[^.]+)\.svc(\.cluster\.local)?")
 
 
 def is_name(text: str) -> bool:
     """Return whether the text is a DNS name in ASCII, without a final dot."""
     return _NAME.fullmatch(text) is not None and endpoints.is_host(text)
+
+
+def with_aliases(hosts: Iterable[str]) -> tuple[str, ...]:
+    """Return the hosts without repetitions. A Kubernetes Service, `NAME.NAMESPACE.svc`, has three further names."""
+    result = []
+    for host in hosts:
+        result.append(host)
+        if service := _SERVICE.fullmatch(host):
+            name, long = service["name"], service["long"]
+            result += name, long, f"{long}.svc", f"{long}.svc.cluster.local"
+    return tuple(dict.fromkeys(result))
 
 
 def listening_address(address: str) -> str:

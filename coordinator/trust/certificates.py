@@ -169,7 +169,7 @@ def issue_https(
     result: list[x509.GeneralName] = [
         x509.IPAddress(ipaddress.ip_address(address)) for address in addresses if not dns_names.is_name(address)
     ]
-    result += [x509.DNSName(name) for name in dict.fromkeys(host_names)]
+    result += [x509.DNSName(name) for name in dns_names.with_aliases(host_names)]
     extensions: _Extensions = [
         (x509.SubjectAlternativeName(result), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH]), False),

@@ -14,6 +14,7 @@ from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
+from coordinator.support import dns_names
 from coordinator.trust import authority
 from tiercast import errors
 from tiercast.common import endpoints
@@ -68,7 +69,7 @@ def addresses(document: model.Document, server: str) -> tuple[str, ...]:
 def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
     """Return all DNS names under which clients reach the server."""
     hosts = () if document is None else _hosts(document, server)
-    return tuple(host for host in hosts if not endpoints.is_address(host) and host != model.AUTO)
+    return dns_names.with_aliases(host for host in hosts if not endpoints.is_address(host) and host != model.AUTO)
 
 
 def _hosts(document: model.Document, server: str) -> tuple[str, ...]:
