@@ -12,13 +12,14 @@ import anyio
 import msgspec
 
 from coordinator import role
-from coordinator.config import document_pair, redundancy, yaml_output
+from coordinator.config import document_pair, redundancy, topology, yaml_output
 from coordinator.host import logs
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.rollout import submit
 from coordinator.mic.servers import join, replacement
 from coordinator.mic.state import bootstrap, membership
+from coordinator.propagation import site_reader
 from coordinator.runtime.cluster import decision, exchange, member_list
 from tiercast import errors
 from tiercast.api import base, servers
@@ -75,7 +76,10 @@ class Admission:
         return decision.Response(coordinators=count, token=token.line)
 
     async def add_coordinators(self, view: Callable[[], role.View]) -> None:
-        """Wait until all members of a new system are connected, and then place a coordinator on each."""
+        """Wait until all members of a new system are connected, and then place a coordinator on each. In an
+        existing system, only warn if the members' settings have an address that the document lacks.
+        """
+        self._check_cluster_address(view())
         while view().version == bootstrap.FIRST_VERSION:
             await anyio.sleep(POLL_S)
             try:
@@ -85,6 +89,18 @@ class Admission:
             except errors.TiercastError as problem:
                 _LOG.error("cannot add the other members as coordinators", reason=problem.message)
                 await anyio.sleep(RETRY_S)
+
+    def _check_cluster_address(self, view: role.View) -> None:
+        if self._own.cluster_address and view.body:
+            server = member_list.server_name(self._own.own)
+            active = topology.cluster_addresses(site_reader.read(view.body, server).document, server)
+            if self._own.cluster_address not in active:
+                _LOG.warning(
+                    "TIERCAST_CLUSTER_ADDRESS is ignored, because it applies only to a new cluster",
+                    variable=self._own.cluster_address,
+                    cluster_address="".join(active),
+                    hint="set the `cluster_address` of the master site with `tiercast edit`",
+                )
 
     async def _add_if_connected(self, ctx: context.RequestContext) -> None:
         others = {member_list.server_name(one): one for one in self._own.members if one != self._own.own}

@@ -27,6 +27,7 @@ class MemberList(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
     own: str
     secret_file: str
+    cluster_address: str = ""
 
     def read_secret(self) -> bytes:
         """Return the secret that the file has now. Raises `UsageError` if it is unreadable or too short."""
@@ -49,7 +50,7 @@ def server_name(member: str) -> names.ServerName:
     return names.ServerName(member.partition(".")[0])
 
 
-def parse(text: str, own_name: str, secret_file: pathlib.Path) -> MemberList:
+def parse(text: str, own_name: str, secret_file: pathlib.Path, cluster_address: str = "") -> MemberList:
     """Parse a list of DNS names, one of which begins with `own_name`. Raises `UsageError` if the list is invalid."""
     members = tuple(sorted(text.lower().replace(",", " ").split()))
     for member in members:
@@ -65,7 +66,7 @@ def parse(text: str, own_name: str, secret_file: pathlib.Path) -> MemberList:
             f"this machine is called {own_name[:80]!r}, but the members are {', '.join(by_server)}",
             hint="set its host name or TIERCAST_NAME to one of these names",
         )
-    return MemberList(members, own, str(secret_file.absolute()))
+    return MemberList(members, own, str(secret_file.absolute()), cluster_address)
 
 
 def save(layout: settings.ServerDirectoryLayout, members: MemberList) -> None:

@@ -36,7 +36,6 @@ class Setup(msgspec.Struct, frozen=True):
 
     layout: settings.ServerDirectoryLayout
     own: member_list.MemberList
-    cluster_address: str
     contexts_file: pathlib.Path
     join: Callable[[str, str], None]
     """Runs `tiercast server join` with a token and an address."""
@@ -79,7 +78,7 @@ def _first_server(setup: Setup) -> bootstrap.FirstServerOptions:
         master_domain=initial_document.DOMAIN,
         fqdn=f"{initial_document.DOMAIN}.{initial_document.TOP_LEVEL_DOMAIN}",
         etcd_port=ETCD_PORT,
-        cluster_address=setup.cluster_address,
+        cluster_address=setup.own.cluster_address,
         token=tokens.Token(token_id, f"tca_{token_id}_{exchange.derive_key(secret, b'token').hex()}"),
     )
 
