@@ -5,8 +5,11 @@ An added command may raise any `TiercastError`, and returns an exit code or None
 an unexpected exception, and only if TIERCAST_TRACE is set.
 """
 
+import contextlib
 import errno
 import importlib
+import os
+import pathlib
 import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NoReturn
@@ -17,7 +20,7 @@ import msgspec
 from coordinator.cli import exits, session, short_help, streams
 from coordinator.host import compatibility, own_packages
 from tiercast import errors
-from tiercast.common import redaction
+from tiercast.common import redaction, settings
 from tiercast.connection import api_client
 
 if TYPE_CHECKING:
@@ -185,6 +188,9 @@ SECTIONS = {
     "more": "Commands from other packages",
 }
 """The headings of `tiercast --help`, in order."""
+_MAY_WRITE_TO_SERVER = frozenset({"server", "store", "domains", "login", "logout", "context"})
+"""The last three commands write the contexts file, which a container keeps in the server's directory."""
+_WITHOUT_HAND_OVER = (("server", "run"), ("server", "status"))
 _NO_SPACE = "free some space on that disk, or write to another disk"
 _NO_PERMISSION = "run the command as a user who has access, or choose another path"
 _HINTS_BY_ERRNO = {
@@ -344,10 +350,25 @@ def run(arguments: Sequence[str], console: session.Session) -> int:
         console.arguments = arguments
         console.requested_mode = compatibility.requested_mode(console.environment)
         console.mode = compatibility.oldest(console.requested_mode)
-        returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
+        with _keeping_owner(arguments, console):
+            returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except Exception as error:  # noqa: BLE001 every failure must end with a message and an exit code
         return _report_failure(console, error, arguments)
     return _exit_code(returned, console)
+
+
+def _keeping_owner(arguments: Sequence[str], console: session.Session) -> contextlib.AbstractContextManager[None]:
+    """Return the context in which a command of root may write to a server's directory. A server that root runs keeps
+    its files, because its workers outlive the command.
+    """
+    words = tuple(arguments[:2])
+    if os.geteuid() != 0 or not _MAY_WRITE_TO_SERVER.intersection(words[:1]) or words in _WITHOUT_HAND_OVER:
+        return contextlib.nullcontext()
+    from coordinator.cli import usage_hints  # noqa: PLC0415 only these commands need it
+    from coordinator.host import ownership  # noqa: PLC0415 as above
+
+    directory = usage_hints.given_directory(arguments) or settings.variable(console.environment, "TIERCAST_DIR")
+    return ownership.kept(pathlib.Path(directory or settings.Settings().dir), is_new=words == ("server", "restore"))
 
 
 def report(failure: Exception | KeyboardInterrupt) -> int:

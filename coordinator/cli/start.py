@@ -31,12 +31,14 @@ def main() -> NoReturn:
             "hint: install the full package again, for example with `pip install --force-reinstall --no-deps .` in a "
             "checkout"
         )
+    if sys.argv[1:] == ["store", "ready"]:
+        _probe_readiness()
     if sys.flags.isolated:  # the user's role types stay importable, but cannot replace a module of the command
         sys.path += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     gc.set_threshold(COLLECT_AFTER)
     atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown
     codes: list[object] = []
-    if FREQUENT.intersection(sys.argv[1:2]):
+    if FREQUENT.intersection(sys.argv[1:2]) or sys.argv[1:] == ["server", "status"]:  # a liveness probe
         from coordinator.cli import deferred  # noqa: PLC0415 after the signal handler
 
         deferred.install()
@@ -52,6 +54,17 @@ def main() -> NoReturn:
     except SystemExit as ending:
         codes.append(ending.code)
         raise
+
+
+def _probe_readiness() -> None:
+    """Run `store ready` without loading the command line, and exit. Return if the socket is not in its usual place."""
+    path = f"{os.environ.get('TIERCAST_DIR') or '/var/lib/tiercast'}/run/store.sock"
+    if os.access(path, os.W_OK):
+        from coordinator.host import ready_probe  # noqa: PLC0415 only this command needs it
+
+        code = ready_probe.report(path)
+        _skip_teardown([code])
+        sys.exit(code)
 
 
 def _skip_teardown(codes: list[object]) -> None:

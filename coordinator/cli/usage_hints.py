@@ -167,15 +167,19 @@ def for_invalid_choice(parameter: click.Parameter | None, value: str) -> str:
     return f"did you mean {near[0]}?" if near else ""
 
 
+def given_directory(arguments: Sequence[str]) -> str:
+    """Return the value of a command's option `--dir`, or an empty string."""
+    words = [word for one in arguments for word in (one.split("=", 1) if one.startswith("--dir=") else [one])]
+    return _argument_after(words, "--dir") if "--dir" in words else ""
+
+
 def add_dir_option(hint: str, arguments: Sequence[str]) -> str:
     """If the user ran the command with `--dir`, add the same `--dir` to each command that a hint suggests. The
     suggested commands then act on the same local server.
     """
     if not arguments or arguments[0] not in _ON_THIS_MACHINE or "machine" in hint:
         return hint
-    words = [word for one in arguments for word in (one.split("=", 1) if one.startswith("--dir=") else [one])]
-    directory = _argument_after(words, "--dir") if "--dir" in words else ""
-    if not directory:
+    if not (directory := given_directory(arguments)):
         return hint
     return _OF_A_SERVER.sub(lambda match: f"{match[1]} --dir {shlex.quote(directory)}", hint)
 

@@ -196,6 +196,17 @@ class Folder:
                     folder.remove(entry)
         os.rmdir(name, dir_fd=self.descriptor)
 
+    def give_from_root(self, name: str, user: int, group: int) -> None:
+        """Give one entry of root to a user, unless it is a symbolic link or has further hard links."""
+        with (
+            contextlib.suppress(FileNotFoundError),
+            _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=self.descriptor)) as handle,
+        ):
+            status = os.fstat(handle)
+            is_single = stat.S_ISDIR(status.st_mode) or self._has_no_other_hard_links(name, status)
+            if status.st_uid == 0 and is_single and not stat.S_ISLNK(status.st_mode):
+                syscalls.change_owner(handle, user, group)
+
     def change_owner(self, user: int, group: int) -> list[pathlib.Path]:
         """Give this directory and its content to a user. Return the hard links that keep their owner, because the same
         file may also be elsewhere. The links of root stay root's, and no other link becomes root's.

@@ -9,14 +9,14 @@ import threading
 from collections.abc import Callable
 
 from coordinator import names
-from coordinator.host import disk, lock, unix_socket
+from coordinator.host import disk, lock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority
-from nodeagent.servershell import shell
 from nodeagent.supervision import stop_deadline
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
 
+SOCKET = "shell"  # the module `shell` has the same constant, but its import would double the cost of a liveness probe
 TIMEOUT_S = 35.0  # longer than a relayed request may take
 
 STOP_S = limits.SERVER_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for the ServerShell itself
@@ -29,11 +29,14 @@ def request_with_code(
     """Send a request and return its error code and response. The code is empty on success. Raises
     `UnreachableError` if the server agent does not respond.
     """
-    path = layout.socket(shell.SOCKET)
+    path = layout.socket(SOCKET)
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connected:
             connected.settimeout(TIMEOUT_S)
-            unix_socket.connect(connected, path, layout.root)
+            if connected.connect_ex(path):
+                from coordinator.host import unix_socket  # noqa: PLC0415 it loads asyncio
+
+                unix_socket.connect(connected, path, layout.root)
             return _ask(connected, cluster, verb, data)
     except (OSError, EOFError) as problem:
         hint = f"if the server is not running, start it with `tiercast server run --dir {layout.quoted_root}`"

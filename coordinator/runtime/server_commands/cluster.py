@@ -1,17 +1,16 @@
 """The commands `tiercast store form` and `tiercast store ready`, which run a cluster unattended."""
 
-import json
 import os
 import pathlib
 import socket
 
 import click
 
+from coordinator.host import ready_probe
 from tiercast import errors
-from tiercast.common import redaction, settings
+from tiercast.common import settings
 
 JOIN_TIMEOUT = "20s"  # then the member asks for a new token
-RESPONSE_S = 5.0
 _DIR = click.option(
     "--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
 )
@@ -70,29 +69,16 @@ def form(members: str, secret_file: str, name: str | None, cluster_address: str,
             command = command.get_command(current, word) or command
         current.invoke(command, line=token, places=(address,), timeout=JOIN_TIMEOUT, quiet=True, directory=directory)
 
-    own = member_list.parse(members, name or socket.gethostname(), pathlib.Path(secret_file))
+    own = member_list.parse(members, name or socket.gethostname(), pathlib.Path(secret_file), cluster_address.strip())
     path = contexts.path(os.environ)
-    empty_member.form(empty_member.Setup(layout, own, cluster_address.strip(), path, join, _print))
+    empty_member.form(empty_member.Setup(layout, own, path, join, _print))
 
 
 @click.command()
 @_DIR
 def ready(directory: str | None) -> int:
     """Check that this member has caught up, votes and serves clients. Otherwise, print why and exit with code 1."""
-    # The module `control_socket` takes too long to import for a probe.
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as link, link.makefile("rb") as responses:
-        link.settimeout(RESPONSE_S)
-        try:
-            link.connect(_layout(directory).socket("store"))
-            link.sendall(b'{"verb": "ready"}\n')
-            response = json.loads(responses.readline())
-            obstacle = response["detail"] or response["told"]
-        except (FileNotFoundError, ConnectionRefusedError):
-            obstacle = "no coordinator is running in this directory"
-        except (OSError, ValueError) as error:
-            obstacle = f"the coordinator does not respond: {redaction.reason(error)}"
-    click.echo(f"not ready: {obstacle}" if obstacle else "ready")
-    return 1 if obstacle else 0
+    return ready_probe.report(_layout(directory).socket("store"))
 
 
 def _layout(directory: str | None) -> settings.ServerDirectoryLayout:
