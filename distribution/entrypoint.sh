@@ -15,7 +15,9 @@ is_member=${TIERCAST_MEMBERS+yes}${TIERCAST_MEMBERS_SECRET_FILE+yes}
 
 # Kubernetes opens every file of a volume to the pod's `fsGroup` at each mount. A closed folder hides its content.
 make_files_private() {
-    find "$@" -mindepth 1 -maxdepth 1 -user "$(id -u)" ! -type l -perm -060 -exec chmod g-rwx {} +
+    place=$1
+    shift
+    find "$place" -mindepth 1 -maxdepth 1 "$@" -user "$(id -u)" ! -type l -perm -060 -exec chmod g-rwx {} +
 }
 
 create_system() {
@@ -82,7 +84,10 @@ keep_credentials() {
 }
 
 if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
-    make_files_private "$directory" ${app:+"$app"} || true  # the server reports a missing directory itself
+    make_files_private "$directory" || true  # the server reports a missing directory itself
+    if [ -n "$app" ]; then  # an application may read its certificate through a group
+        make_files_private "$app" ! -name ca.pem ! -name cert.pem ! -name key.pem || true
+    fi
     if [ -n "$is_member" ]; then
         form_cluster
     else
@@ -92,6 +97,7 @@ if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
     if [ -n "$app" ]; then
         keep_credentials &
     fi
+    export TIERCAST_LOG_WORKERS=1
     set -- "$@" --stop-nodes  # also under `docker run --init`
 fi
 exec "$@"

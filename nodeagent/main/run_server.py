@@ -1,5 +1,6 @@
 """Implements `server run`, which runs this machine's server agent in the foreground."""
 
+import contextlib
 import functools
 import os
 import pathlib
@@ -20,7 +21,7 @@ from coordinator.propagation.protocol import events, server_status
 from coordinator.support import syscalls
 from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installer_launcher
-from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager
+from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager, worker_logs
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
@@ -199,7 +200,9 @@ def run(
     with disk_space.translate_full_disk(layout.root, f"run `tiercast server run --dir {layout.quoted_root}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
-        with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout):
+        is_copied = os.environ.get(worker_logs.VARIABLE) == "1"
+        copying = worker_logs.copying(layout.logs, sys.stderr) if is_copied else contextlib.nullcontext()
+        with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout), copying:
             node_folder.remove_program_links(layout.nodes)
             return _run_retrying_on_shortage(
                 layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS, listens=listens

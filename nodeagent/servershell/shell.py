@@ -216,6 +216,7 @@ class ServerShell:
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
         self._orders: dict[names.NodeName, anyio.Lock] = {}
+        self._last_signals: dict[names.NodeName, tuple[effects.ProcessId, int]] = {}
 
     def _create_service_directory(self) -> on_demand.LazyServiceDirectory:
         return on_demand.LazyServiceDirectory(
@@ -553,6 +554,7 @@ class ServerShell:
                 self._tasks.start_soon(self._spawn, output, self.machine.content_of(output.name).version)
             case events.SignalNode(name, process, signal, group):
                 _LOG.info("node signalled", node=name, pid=process.pid, signal=signal)
+                self._last_signals[name] = process, signal
                 self._env.launcher.kill(process, signal, group=group)
             case events.NodeGone(name):
                 self._tasks.start_soon(self._remove_worker_folder, name)
@@ -755,6 +757,9 @@ class ServerShell:
     async def _wait_for_worker_exit(self, name: names.NodeName, process: effects.ProcessId) -> None:
         ended = await self._env.launcher.wait(process)
         _LOG.info("node ended", node=name, pid=process.pid, status=ended.status)
+        if self._last_signals.pop(name, None) != (process, machine.SIGKILL) and ended.status == -machine.SIGKILL:
+            hint = "the kernel does this when memory runs out; check the memory limit of the container or the machine"
+            _LOG.error("a worker process was killed, probably for lack of memory", node=name, hint=hint)
         async with self._worker_lock(name):
             await self._stop_leftovers(self._directory(name))
             with contextlib.suppress(FileNotFoundError):

@@ -58,7 +58,8 @@ class RequestRecorder:
         method = request.method if request.method in {"GET", "HEAD", "POST", "DELETE"} else "other"
         self._requests(method, path_pattern, str(response.status)).inc()
         self._seconds(path_pattern).observe(span_s)
-        _LOG.info(
+        is_passed_probe = path_pattern in {"/readyz", "/livez"} and response.status == web.HTTPOk.status_code
+        (_LOG.debug if is_passed_probe else _LOG.info)(
             "request answered",
             method=method,
             path=request.path[:200],

@@ -76,9 +76,10 @@ def load_context(folder: pathlib.Path) -> contexts.Context:
 
 
 def replace(folder: pathlib.Path, renewed: people.Renewed) -> None:
-    """Write the renewed client certificate and the CA certificate to `folder`. The files get the owner of the old
-    certificate, because root may renew a certificate for a program that runs as another user.
+    """Write the renewed client certificate and the CA certificate to `folder`. The files keep their owner and mode,
+    because root may renew a certificate for a program that runs as another user, or reads it through a group.
     """
-    old = (folder / CERTIFICATE).stat()
     for name, text in ((CA, renewed.ca_pem), (CERTIFICATE, renewed.certificate_pem)):
-        atomic_file.replace(folder, name, text.encode(), durable=True, owner=(old.st_uid, old.st_gid))
+        old = (folder / (name if (folder / name).exists() else CERTIFICATE)).stat()
+        owner, mode = (old.st_uid, old.st_gid), old.st_mode & 0o777
+        atomic_file.replace(folder, name, text.encode(), durable=True, mode=mode, owner=owner)
