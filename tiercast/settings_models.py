@@ -1,25 +1,43 @@
 """Converts a folder of keys to a dataclass, a msgspec struct or a pydantic model. This module does no I/O, and uses
 pydantic only if the program has imported it.
+
+Invariant: if the settings have secrets, no error or warning quotes a value.
 """
 
 import dataclasses
+import re
 import sys
-from collections.abc import Mapping
-from typing import Any, Generic, Protocol, TypeVar
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from tiercast import errors
-from tiercast.common import key_tree, redaction, wording
+from tiercast import errors, settings_fields
+from tiercast.common import key_shapes, key_tree, redaction, wording
 
 _M = TypeVar("_M")
 _M_co = TypeVar("_M_co", covariant=True)
+_UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
+_CONSTRAINTS: Final = frozenset(
+    {"gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "expected"}
+)
+"""The parts of pydantic's messages that come from the model, and not from a value."""
+_MSGSPEC_KIND: Final = re.compile(
+    r"Expected `[\w |]+`(, got `\w+`| [<>]=? [-\w.]+)?|Object (missing required|contains unknown) field `[^`]*`"
+)
+_MSGSPEC_PLACE: Final = re.compile(r" - at `\$\.?([^`]*)`$")
+_JSON_TYPES: Final = frozenset({"boolean", "number", "null", "array", "object"})
 
 
 class InvalidSettingsError(errors.TiercastError):
     """The keys of a folder do not fit the program's model."""
 
     code = "invalid"
+
+    def __init__(self, message: str, *, hint: str = "", report: str | None = None) -> None:
+        super().__init__(message, hint=hint)
+        self.report = message if report is None else report
+        """The reason for the coordinator. If the settings have secrets, it has only fields and kinds of error."""
 
 
 class Converter(Protocol[_M_co]):
@@ -32,43 +50,179 @@ class Converter(Protocol[_M_co]):
         """Return the settings, or raise an exception that says why the keys are invalid."""
 
 
+class _Fault(NamedTuple):
+    place: str
+    message: str
+    kind: str
+    is_unknown_name: bool = False
+
+
 class Model(Generic[_M]):
     """The `Converter` for a class of the program."""
 
-    def __init__(self, model: type[_M]) -> None:
-        """Raises `UsageError` if the class is not a supported model."""
-        self._model, self._adapter = model, None
+    def __init__(self, model: type[_M], *, ignore_unknown: bool = False, has_secrets: bool = False) -> None:
+        """`has_secrets` says that some of the texts are secrets. Raises `UsageError` for an unsupported class."""
+        self._model, self._adapter, self._ignores_unknown = model, None, ignore_unknown
         is_pydantic = hasattr(model, "__pydantic_validator__")
         _check_kind(model, is_pydantic=is_pydantic)
         try:
             if is_pydantic:
                 self._adapter = sys.modules["pydantic"].TypeAdapter(model)
-                self._schema = self._adapter.json_schema()
+                self._schema = settings_fields.pydantic_schema(self._adapter)
             else:
                 self._schema = msgspec.json.schema(model, schema_hook=lambda _kind: {"type": "string"})
         except (TypeError, NameError, RuntimeError) as error:
             raise errors.UsageError(
                 f"the model {model.__name__} has no JSON Schema: {redaction.reason(error)}"
             ) from error
-        self._closed_schema = _close(self._schema) | {
-            "$defs": {name: _close(part) for name, part in self._schema.get("$defs", {}).items()}
-        }
+        self._shape, self._gets_secrets = key_shapes.Shape(self._schema), has_secrets
+        self.has_secrets = has_secrets or self._shape.holds_secret
+
+    def declares(self, name: str) -> bool:
+        """Return whether a field takes a key or a secret."""
+        shape = self._shape
+        for part in name.split("/"):
+            if self._gets_secrets and part.isdecimal() and "array" in shape.types:
+                shape = shape.item(int(part))
+            elif shape.allows(part) and (shape.is_untyped or "object" in shape.types):
+                shape = shape.child(part)
+            else:
+                return False
+        return True
 
     def uses(self, name: str) -> bool:
-        path = name.split("/")
-        is_forbidden = key_tree.subschema(self._schema, path) is False  # the model must get such a key to reject it
-        return is_forbidden or key_tree.subschema(self._closed_schema, path) is not False
+        if self._ignores_unknown:
+            return self.declares(name)
+        return self.declares(name) or key_tree.subschema(self._schema, name.split("/")) is False  # to be rejected
 
     def convert(self, texts: Mapping[str, str]) -> _M:
-        document = key_tree.decode_folder(texts, self._schema)
+        """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""
+        faults: list[_Fault] = []
+        try:
+            for document in self._readings(texts):
+                if self._ignores_unknown:
+                    _find_unknown(document, self._shape, remove=True)
+                try:
+                    return self._validate(document)
+                except Exception as error:  # noqa: BLE001 a model's own validator may raise anything
+                    faults = faults or list(self._explain(error))
+        except key_tree.ShapeError as error:
+            raise InvalidSettingsError(error.message, hint=error.hint) from None
+        message, kinds = (
+            wording.listing((f"{one.place}: {one[part]}".removeprefix(": ") for one in faults), separator="; ")
+            for part in (1, 2)
+        )
+        report, hint = kinds if self.has_secrets else message, ""
+        if any(one.is_unknown_name for one in faults) and not self._ignores_unknown:
+            message, hint = f"{message} (see ignore_unknown=True)", _UNKNOWN_HINT  # a traceback shows no hint
+        raise InvalidSettingsError(message, hint=hint, report=report)
+
+    def _readings(self, texts: Mapping[str, str]) -> Iterator[dict[str, Any]]:
+        """Yield the document of the keys, and then the other reading that the coordinator accepts within a union."""
+        texts = key_tree.drop_placeholders(texts)
+        inner = {name: texts[name] for name in texts if self._gets_secrets and key_tree.folders([name]) & texts.keys()}
+        outer = {name: text for name, text in texts.items() if name not in inner}
+        first = key_shapes.decode(key_tree.nest(outer), self._shape)
+        for name, text in inner.items():
+            _insert(first, self._shape, name, text)
+        encoded = msgspec.json.encode(first)
+        yield first
+        if not inner and msgspec.json.encode(second := key_tree.decode_folder(outer, self._schema)) != encoded:
+            yield second
+
+    def _validate(self, document: dict[str, Any]) -> _M:
         if self._adapter is None:
             return msgspec.convert(document, self._model, strict=False, str_keys=True, dec_hook=_construct)
-        try:
-            settings: _M = self._adapter.validate_json(msgspec.json.encode(document))
-        except sys.modules["pydantic"].ValidationError as error:  # its own text would quote the values
-            faults = [f"{'/'.join(map(str, one['loc']))}: {one['msg']}".removeprefix(": ") for one in error.errors()]
-            raise InvalidSettingsError(wording.listing(faults, separator="; ")) from None
+        if hasattr(self._model, "settings_customise_sources"):
+            for name in document:
+                if name.startswith("_") and name not in self._shape.names:  # `_env_file` would be an argument
+                    raise errors.UsageError(f"the key {name} would be an option of BaseSettings")
+        settings: _M = self._adapter.validate_json(msgspec.json.encode(document))
         return settings
+
+    def _explain(self, error: Exception) -> Iterator[_Fault]:
+        if self._adapter and isinstance(error, sys.modules["pydantic"].ValidationError):
+            for one in error.errors():  # the error's own text would quote the values
+                kind = one["type"].replace("_", " ") if "url" in one else "invalid value"
+                is_safe = not self.has_secrets or ("url" in one and one.get("ctx", {}).keys() <= _CONSTRAINTS)
+                is_unknown = one["type"] in {"extra_forbidden", "unexpected_keyword_argument"}
+                yield _Fault("/".join(map(str, one["loc"])), one["msg"] if is_safe else kind, kind, is_unknown)
+            return
+        text = error.message if isinstance(error, errors.TiercastError) else redaction.reason(error)
+        place, kind = "", f"rejected with {type(error).__name__}"
+        if isinstance(error, msgspec.ValidationError):
+            found = None if error.__cause__ else _MSGSPEC_KIND.match(str(error))
+            kind = found[0] if found else "invalid value"
+            place = found[1] if (found := _MSGSPEC_PLACE.search(str(error))) else ""
+        is_unknown = kind.startswith("Object contains unknown")
+        yield _Fault(place, kind, kind, is_unknown) if self.has_secrets else _Fault("", text, kind, is_unknown)
+
+    def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
+        """Return the ways in which the result of `convert` may differ from what its texts were meant to say."""
+        document, untyped, null = next(self._readings(texts)), [], []
+        for name, text, shape in _find_texts(document, self._shape):
+            if (
+                name in texts
+                and not shape.is_secret
+                and (value := key_tree.decode_as(text, _JSON_TYPES, set())) is not text
+            ):
+                untyped += [name] if shape.is_untyped else []
+                null += [name] if value is None and shape.types == {"string"} else []
+        found = {
+            "these keys arrive as text, because the model gives them no type": untyped,
+            "these keys look like null, but arrive as text": null,
+            "the model has no field for these names": _find_unknown(document, self._shape, remove=False),
+            "these settings lose their value from the default of a mapping, which the keys replace": list(
+                settings_fields.lost_defaults(settings, document)
+            ),
+        }
+        return [
+            wording.escape_line_breaks(f"{what}: {wording.listing(names)}") for what, names in found.items() if names
+        ]
+
+
+def _find_texts(
+    folder: Mapping[str, Any], shape: key_shapes.Shape, above: str = ""
+) -> Iterator[tuple[str, str, key_shapes.Shape]]:
+    shape = shape.narrow(folder)
+    for name, value in folder.items():
+        if isinstance(value, dict):
+            yield from _find_texts(value, shape.child(name), f"{above}{name}/")
+        elif isinstance(value, str) and shape.allows(name):
+            yield above + name, value, shape.child(name)
+
+
+def _find_unknown(value: object, shape: key_shapes.Shape, above: str = "", *, remove: bool) -> list[str]:
+    """Return the names for which the model has no field, also within JSON values and in the chosen alternative."""
+    found: list[str] = []
+    if shape.parts and isinstance(value, list):
+        for index, item in enumerate(value):
+            found += _find_unknown(item, shape.item(index), f"{above}{index}/", remove=remove)
+    elif shape.parts and isinstance(value, dict):
+        shape = shape.narrow(value)
+        for name in list(value):
+            if shape.allows(name):
+                found += _find_unknown(value[name], shape.child(name), f"{above}{name}/", remove=remove)
+            else:
+                found += [] if shape.is_secret else [above + name]
+                if remove:
+                    del value[name]
+    return found
+
+
+def _insert(document: dict[str, Any], shape: key_shapes.Shape, name: str, text: str) -> None:
+    """Put a secret into the JSON value of a key. If that value is null, nothing needs the secret."""
+    *parents, last = name.split("/")
+    value: Any = document
+    for part in parents:
+        if isinstance(value, list) and part.isdecimal() and int(part) < len(value):
+            value, shape = value[int(part)], shape.item(int(part))
+        elif isinstance(value, dict):
+            value, shape = value.setdefault(part, {}), shape.child(part)
+    if isinstance(value, dict):
+        value[last] = shape.child(last).decode(text)
+    elif value is not None:
+        raise key_tree.ShapeError(f"{name!r} lies below a key whose value has no place for it")
 
 
 def _check_kind(model: object, *, is_pydantic: bool) -> None:
@@ -78,11 +232,6 @@ def _check_kind(model: object, *, is_pydantic: bool) -> None:
         return
     kind = model.__name__ if isinstance(model, type) else f"an instance of {type(model).__name__}"
     raise errors.UsageError(f"the model must be a dataclass, a msgspec struct or a pydantic model, not {kind}")
-
-
-def _close(schema: dict[str, Any]) -> dict[str, Any]:
-    """Return a class's schema, changed so that it forbids the names that the class ignores."""
-    return {"additionalProperties": False, **schema} if "properties" in schema else schema
 
 
 def _construct(kind: type, value: object) -> object:

@@ -23,6 +23,7 @@ Accepts = Callable[[Schema, str], bool]
 """Returns whether a name satisfies a schema."""
 
 MAX_DEPTH: Final = 64  # levels of folders; far more than settings have, and far less than Python's recursion limit
+PYDANTIC_DECIMAL: Final = r"^(?!^[-+.]*$)[+-]?0*"  # how the pattern begins that some versions write for `Decimal`
 
 _V = TypeVar("_V")
 _TYPE_NAMES: Final = {type(None): "null", bool: "boolean", int: "integer", float: "number", list: "array"}
@@ -45,13 +46,13 @@ def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
     """Return the document of a folder's keys, sorted by name. The values stay as they are."""
     document: dict[str, Any] = {}
     for name in sorted(keys):
-        *folders, last = parts = name.split("/")
+        *parents, last = parts = name.split("/")
         if "" in parts:
             raise ShapeError(f"the key name {name!r} has an empty part", hint="rename or delete the key")
         if len(parts) > MAX_DEPTH:
             raise ShapeError(f"the key {name!r} is nested too deeply (limit {MAX_DEPTH} levels)")
         folder = document
-        for depth, part in enumerate(folders, 1):
+        for depth, part in enumerate(parents, 1):
             if (above := "/".join(parts[:depth])) in keys:
                 hint = f"delete either the key {above!r} or the keys below it, such as {name!r}"
                 raise ShapeError(f"{above!r} is both a key and a folder", hint=hint)
@@ -80,7 +81,10 @@ def flatten(document: Mapping[Any, Any], folder: str = "") -> dict[str, str]:
 
 
 def decode_folder(keys: Mapping[str, str], root: Schema) -> dict[str, Any]:
-    """Return the document of a folder's keys, with each text decoded according to the folder's schema."""
+    """Return the document of a folder's keys, with each text decoded by itself. If `key_shapes.decode` gives an invalid
+    document, this one counts. They differ only within unions, where an alternative without a type for a name leaves
+    its value as text.
+    """
     return nest(
         {name: decode(text, subschema(root, name.split("/")), root) for name, text in drop_placeholders(keys).items()}
     )
@@ -90,12 +94,22 @@ def drop_placeholders(keys: Mapping[str, str]) -> dict[str, str]:
     """Return the keys without those that only stand for a folder: an empty key whose name ends in a slash, as Consul
     writes it, and the `{}` of a folder that now has keys.
     """
+    filled = folders(keys) if "{}" in keys.values() else ()
     return {
         name: text
         for name, text in keys.items()
-        if not (text == "" and name[-1:] in {"", "/"})
-        and not (text == "{}" and any(other.startswith(name + "/") for other in keys))
+        if not (text == "" and name[-1:] in {"", "/"}) and not (text == "{}" and name in filled)
     }
+
+
+def folders(names: Iterable[str]) -> set[str]:
+    """Return the names of all folders that contain any of these keys, without a final slash."""
+    found: set[str] = set()
+    for name in names:
+        end = len(name)
+        while (end := name.rfind("/", 0, end)) >= 0 and name[:end] not in found:
+            found.add(name[:end])
+    return found
 
 
 def decode(text: str, schema: Schema, root: Schema) -> object:
@@ -147,14 +161,14 @@ def named_types(schema: Schema, root: Schema, seen: tuple[str, ...] = ()) -> tup
     return types or {implied for keyword, implied in _IMPLIED_TYPES.items() if keyword in schema}, choices
 
 
-def _matches_pattern(schema: Schema, name: str) -> bool:
+def matches_pattern(schema: Schema, name: str) -> bool:
     try:
         return not isinstance(schema, Mapping) or re.search(schema.get("pattern", ""), name) is not None
     except re.error:  # a syntax that only the model's own library knows; that library checks the name
         return True
 
 
-def subschema(root: Schema, path: Iterable[str], accepts: Accepts = _matches_pattern) -> Schema:
+def subschema(root: Schema, path: Iterable[str], accepts: Accepts = matches_pattern) -> Schema:
     """Return the schema for the key with these parts of a name, or False if `root` forbids such a key. References in
     the result are relative to `root`. If a folder has alternatives, the key may satisfy any of them.
     """

@@ -1,4 +1,4 @@
-"""Checks keys against the schemas of a document.
+"""Checks keys against the schemas of a document and of owned folders.
 
 Invariants: one value costs at most `MAX_COST`, and a problem names a key and a rule, but never quotes a value.
 """
@@ -8,16 +8,20 @@ import itertools
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from coordinator.config import model, published_keys, upward_keys
-from coordinator.config.key_schemas import library, preparation
+from coordinator.config.key_schemas import library, owned_rules, preparation
+from tiercast import errors
 from tiercast.api import findings
-from tiercast.common import key_names, key_tree, limits, wording
+from tiercast.common import key_names, key_shapes, key_tree, limits, wording
 
 MAX_COST: Final = 2_500_000
 """The limit for the size of a value times `preparation.weight`. The worst schema and value then take about 0.2 s."""
 TURN_COST: Final = 50_000  # after this much work, about a millisecond at worst, other requests get a turn
 KEY_COST: Final = 500  # of finding a key's rules and decoding its value
 _JSON_WEIGHT: Final = 4  # of decoding a list or an object
+_OWNED_WEIGHT: Final = 8  # of searching a list or an object for unknown names
 _EXPLAINED_COST: Final = 20_000  # items times weight; the library builds an error for each item and alternative
 _CACHED: Final = 4096  # kinds of keys for each schema
 _ANY_NAME: Final = "/"  # stands for all names that a schema does not mention
@@ -35,10 +39,15 @@ class Problem(NamedTuple):
 class _Rules:
     """The rules for the value of one key."""
 
-    def __init__(self, schema: key_tree.Schema) -> None:
+    def __init__(
+        self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, *, may_be_text: bool = False
+    ) -> None:
+        """`shape` is given in an owned folder. `may_be_text` says that one alternative of the folder wants a string."""
         self.schema, self.weight = schema, preparation.weight(schema)
+        self._shape, self._may_be_text = shape, may_be_text
         self.types, self.choices = key_tree.named_types(schema, schema)
         self.weight += _JSON_WEIGHT if self.types & {"array", "object"} else 0
+        self.weight += _OWNED_WEIGHT if shape else 0
         self._validator = library.validator(schema)
         self._is_decimal = {"number", "string"} <= self.types
 
@@ -56,7 +65,10 @@ class _Rules:
             return f"the value is nested too deeply (limit {key_tree.MAX_DEPTH} levels)"
         if self._is_decimal and value is text and self._validator.is_valid(text):
             value = key_tree.decode_as(text, _NUMBER, self.choices)  # `-1.10` stays text, but a minimum applies to it
-        return "" if self._validator.is_valid(value) else self._explain(value, text)
+        if self._shape and (found := owned_rules.value_problem(self._shape, value)):
+            return found
+        is_valid = self._validator.is_valid(value) or (self._may_be_text and self._validator.is_valid(text))
+        return "" if is_valid else self._explain(value, text)
 
     def accepts_text(self, text: str) -> bool:
         return self._validator.is_valid(text)
@@ -72,14 +84,13 @@ class _Rules:
             return "an item breaks a rule; to learn which one, write the value with fewer items"
         error = library.first_error(self._validator, value)
         assert error is not None
-        place, sentence = library.describe(error)
-        return f"at {wording.escape_line_breaks(findings.format_path(place)[:200])}, {sentence}" if place else sentence
+        return owned_rules.at(*library.describe(error))
 
 
-def _is_too_deep(value: object) -> bool:
+def _is_too_deep(value: object, levels: int = key_tree.MAX_DEPTH) -> bool:
     """The library is recursive, and an overflow of its stack would end the process."""
     level: list[Any] = [value]
-    for _ in range(key_tree.MAX_DEPTH):
+    for _ in range(levels):
         children = itertools.chain.from_iterable(one.values() if type(one) is dict else one for one in level)
         if not (level := [child for child in children if type(child) in {list, dict}]):
             return False
@@ -87,21 +98,28 @@ def _is_too_deep(value: object) -> bool:
 
 
 class Folder:
-    """The schema of one prefix."""
+    """The schema of one prefix. Several threads may use it."""
 
-    def __init__(self, prefix: bytes, schema: Mapping[str, Any]) -> None:
-        self.prefix, self._prepared = prefix, preparation.prepare(schema)
+    def __init__(self, prefix: bytes, schema: Mapping[str, Any], *, owned: bool = False) -> None:
+        self.prefix, self.owned, self._prepared = prefix, owned, preparation.prepare(schema)
+        self.shape = key_shapes.Shape(schema, self._accepts_name)
+        """The schema as its author wrote it, with annotations such as `writeOnly` and `default`."""
+        if owned:
+            self._prepared = self._prepared._replace(schema=owned_rules.adapt(self._prepared.schema, self.shape))
+        self._prepared_shape = key_shapes.Shape(self._prepared.schema, self._accepts_name)
         self._names = frozenset(_declared_names(self._prepared.schema))
         self._rules_for_kind = functools.lru_cache(_CACHED)(self._find_rules)
         self._rules_for_key = functools.lru_cache(_CACHED)(self._find_rules_for_key)
-        self._compiled: dict[str, _Rules] = {}
+        self._compiled: dict[object, _Rules] = {}
 
-    def _compile(self, schema: key_tree.Schema) -> _Rules:
-        if (text := repr(schema)) not in self._compiled:
+    def _compile(
+        self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, *, may_be_text: bool = False
+    ) -> _Rules:
+        if (rules := self._compiled.get(kind := (repr(schema), shape, may_be_text))) is None:
             if len(self._compiled) >= _CACHED:
                 self._compiled.clear()
-            self._compiled[text] = _Rules(schema)
-        return self._compiled[text]
+            rules = self._compiled[kind] = _Rules(schema, shape, may_be_text=may_be_text)
+        return rules
 
     def _subschema(self, path: tuple[str, ...]) -> key_tree.Schema:
         return key_tree.subschema(self._prepared.schema, path, self._accepts_name)
@@ -110,7 +128,13 @@ class Folder:
         return self._compile(schema).accepts_text(name)
 
     def _find_rules(self, path: tuple[str, ...]) -> _Rules:
-        return self._compile(self._subschema(path))
+        schema, declared = self._subschema(path), self._prepared_shape.at(path).schemas
+        if self.owned and schema is True and declared and True not in declared:
+            schema = {"anyOf": declared}  # in a closed union, only the alternatives that declare the name allow it
+        may_be_text = len(declared) > 1 and any(key_tree.named_types(one, one)[0] == {"string"} for one in declared)
+        shape = self.shape.at(path)
+        is_searched = self.owned and shape.types & {"array", "object"} and not shape.is_free_form
+        return self._compile(schema, shape if is_searched else None, may_be_text=may_be_text)
 
     def _find_rules_for_key(self, key: bytes) -> _Rules | str:
         """Return the rules for a key's value, or the problem of its name."""
@@ -122,9 +146,21 @@ class Folder:
             return f"expected a name with at most {key_tree.MAX_DEPTH} parts, none of which is empty"
         if len(key) * self._prepared.name_weight > MAX_COST:
             return f"the name is too long for its rules (limit {MAX_COST // self._prepared.name_weight} bytes)"
+        if self.owned and (found := owned_rules.name_problem(self.shape, path)):
+            return found
         if not self._prepared.name_weight:
             path = [part if part in self._names else _ANY_NAME for part in path]
         return self._rules_for_kind(tuple(path))
+
+    def holds_secret(self, key: bytes, value: bytes | None = None) -> bool:
+        """Return whether a key under the prefix is a `writeOnly` field or contains one. Without `value`, return whether
+        any value could contain one.
+        """
+        shape = self.shape.at(key[len(self.prefix) :].decode(errors="replace").split("/"))
+        if value is None or not shape.holds_secret:
+            return shape.holds_secret
+        decoded = shape.decode(value.decode(errors="replace"))
+        return _is_too_deep([decoded]) or owned_rules.contains_secret(shape, decoded)
 
     def cost(self, key: bytes, value: bytes) -> int:
         """Return an upper estimate of the work of `problem`."""
@@ -161,26 +197,61 @@ class Folder:
         folder, each of which must be valid by itself.
         """
         shown = upward_keys.format_key(prefix)
-        rules = self._compile(self._subschema(tuple(prefix[len(self.prefix) :].decode().split("/")[:-1])))
+        path = tuple(prefix[len(self.prefix) :].decode().split("/")[:-1])
+        rules = self._compile(self._subschema(path))
         texts = {key[len(prefix) :].decode(): value.decode(errors="replace") for key, value in values.items()}
         size_bytes = sum(len(name) + len(text) for name, text in texts.items())
         cost = size_bytes * rules.weight if self._prepared.has_conditions else 0
         if max(cost, sum(itertools.starmap(self.cost, values.items()))) > 4 * MAX_COST:
             yield Problem(shown, "the keys are too large to be checked together; apply each subfolder separately")
             return
-        decoded = {}
-        for name, text in key_tree.drop_placeholders(texts).items():
-            own = self._rules_for_key(prefix + name.encode())
-            assert isinstance(own, _Rules)
-            decoded[name] = key_tree.decode_as(text, own.types, own.choices)
+        texts = key_tree.drop_placeholders(texts)
         try:
-            document = key_tree.nest(decoded)
+            document = key_shapes.decode(key_tree.nest(texts), self.shape.at(path))
         except key_tree.ShapeError as error:
             yield Problem(shown, error.message)
             return
         items = sum(text.count(",") + 1 for text in texts.values()) if self._prepared.has_conditions else 0
-        for place, sentence in rules.errors(document, items) if rules.schema is not False else ():
+        if _is_too_deep(document, 2 * key_tree.MAX_DEPTH):
+            yield Problem(shown, f"a value is nested too deeply (limit {key_tree.MAX_DEPTH} levels)")
+            return
+        found = rules.errors(document, items) if rules.schema is not False else []
+        for place, sentence in found if found and rules.errors(self._decode_each(prefix, texts), items) else ():
             yield Problem(upward_keys.format_key(prefix + "".join(f"{part}/" for part in place).encode()), sentence)
+
+    def _decode_each(self, prefix: bytes, texts: Mapping[str, str]) -> dict[str, Any]:
+        """Return the document of `key_tree.decode_folder`, from the cached rules."""
+        decoded = {}
+        for name, text in texts.items():
+            own = self._rules_for_key(prefix + name.encode())
+            assert isinstance(own, _Rules)
+            decoded[name] = key_tree.decode_as(text, own.types, own.choices)
+        return key_tree.nest(decoded)
+
+
+def parse_schema(text: str) -> Mapping[str, Any]:
+    """Return the JSON Schema in a submitted text. Raises `UsageError` if a folder cannot have this schema."""
+    if (size_bytes := len(text.encode(errors="replace"))) > 16 * limits.KV_SCHEMA_BYTES:  # leaves room for indentation
+        raise errors.UsageError(f"the schema is too large: {size_bytes} bytes (limit {limits.KV_SCHEMA_BYTES})")
+    try:
+        schema = msgspec.json.decode(text, type=dict[str, Any])
+    except (ValueError, RecursionError):
+        raise errors.UsageError("the schema must be a JSON object") from None
+    if _is_too_deep(schema, 2 * preparation.MAX_DEPTH):
+        raise errors.UsageError(f"the schema is nested too deeply (limit {preparation.MAX_DEPTH} levels)")
+    try:
+        Folder(b"", schema, owned=True)
+    except preparation.InvalidSchemaError as error:
+        raise errors.UsageError(
+            f"invalid schema: {owned_rules.at(error.path, error.message)}", hint=error.hint
+        ) from None
+    return schema
+
+
+def changed_fields(old: Mapping[str, Any] | None, new: Mapping[str, Any] | None) -> tuple[list[str], list[str]]:
+    """Return the fields that only the new schema has, and those that only the old one has. Both must be valid."""
+    before, after = (set(owned_rules.field_names(Folder(b"", schema or {}).shape)) for schema in (old, new))
+    return sorted(after - before), sorted(before - after)
 
 
 def _declared_names(schema: key_tree.Schema, *, below: bool = True) -> Iterator[str]:

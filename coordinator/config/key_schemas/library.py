@@ -23,10 +23,12 @@ if TYPE_CHECKING:
 _AMOUNT = r"[0-9]+(?:[.,][0-9]+)?"
 _DURATION = rf"[-+]?P(?:{_AMOUNT}[YMWD]){{0,4}}(?:T(?:{_AMOUNT}[HMS]){{1,3}})?(?<!P)"
 _TIME = r"(?:[01][0-9]|2[0-3]):[0-5][0-9](?::[0-5][0-9](?:\.[0-9]+)?)?(?:[Zz]|[-+][0-9]{2}:?[0-9]{2})?"
+_URL = r"[A-Za-z][-+.A-Za-z0-9]*:(?://[^/?#\s]*+(?:[/?#].*)?|(?!//)\S.*)"
 _PARSERS: Final[Mapping[str, Callable[[str], object]]] = {
     "date-time": lambda text: msgspec.convert(text, dt.datetime),
     "time": re.compile(_TIME).fullmatch,
     "duration": re.compile(_DURATION).fullmatch,
+    "url": re.compile(_URL).fullmatch,  # replaces `uri` in an owned folder, because that forbids brackets in a query
     "decimal": lambda text: decimal.Decimal(text).is_finite(),
     "ipvanyaddress": ipaddress.ip_address,
     "ipvanynetwork": ipaddress.ip_network,
@@ -35,7 +37,16 @@ _PARSERS: Final[Mapping[str, Callable[[str], object]]] = {
     **{f"uuid{version}": uuid.UUID for version in range(1, 9)},
 }
 """The formats that pydantic and msgspec add, or for which they accept more than the standard, such as a local time."""
-FORMATS: Final = frozenset((*_PARSERS, "date", "email", "hostname", "ipv4", "ipv6", "uri", "uri-reference", "uuid"))
+FORMATS: Final = _PARSERS.keys() - {"url"} | {
+    "date",
+    "email",
+    "hostname",
+    "ipv4",
+    "ipv6",
+    "uri",
+    "uri-reference",
+    "uuid",
+}
 _EXAMPLES: Final = {"date-time": "2027-01-05T09:00:00Z", "date": "2027-01-05", "time": "09:00:00", "duration": "PT90S"}
 _TYPES: Final = {
     "integer": "an integer",

@@ -37,7 +37,6 @@ _ANNOTATIONS: Final = re.compile(
     r"(read|write)Only|discriminator"
 )
 _ANY_TEXT: Final = ("password", "path", "binary")  # formats that every text satisfies
-_PYDANTIC_DECIMAL: Final = r"^(?!^[-+.]*$)[+-]?0*"  # how the pattern begins that some versions write for `Decimal`
 _TOKENS: Final = re.compile(r"\\[pP]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*+\]?|\{[0-9,\s]++\}|.", re.DOTALL)
 
 
@@ -152,7 +151,7 @@ class _Expander:
     def _rule(self, keyword: str, value: Any, path: findings.Path) -> dict[str, Any]:  # noqa: ANN401 a part of a schema
         """Return what remains of a keyword without subschemas."""
         self._size_bytes += len(msgspec.json.encode(value))
-        if keyword == "pattern" and value.startswith(_PYDANTIC_DECIMAL):
+        if keyword == "pattern" and value.startswith(key_tree.PYDANTIC_DECIMAL):
             if "{" in value:
                 self._drop("the number of digits of a Decimal", path)
             return {"format": "decimal"}

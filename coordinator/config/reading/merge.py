@@ -108,7 +108,8 @@ def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> ParsedPar
         return ParsedPart(text, value, lambda: mark)
     what, hint = "sections", "start the document with the line `schema: tiercast/2`"
     if text.is_settings:
-        what, hint = "names and values", "write each key as `name: value`; for an export, use `tiercast kv import`"
+        what, hint = "names and values", "write each key as `name: value`"
+        hint += "; for an export of Consul, use `tiercast kv import`" if text.text.lstrip().startswith("[") else ""
     text.report_error((1, 1), f"the document must be a map of {what}, but it is a list or a single value", hint)
     return None
 

@@ -19,7 +19,9 @@ class PositionNode(msgspec.Struct, frozen=True, gc=False):
     key_column: int = 0
     below: "dict[str, PositionNode] | list[PositionNode] | None" = None
     written: str = ""
-    """The original spelling of a number, boolean or null, such as `0644` for the number 644."""
+    """The original spelling of a number, boolean or null, such as `0644` for the number 644. In a settings
+    file, an unquoted text has its spelling too.
+    """
 
 
 class Position(msgspec.Struct, frozen=True, order=True):

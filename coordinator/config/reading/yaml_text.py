@@ -1,12 +1,14 @@
 """A strict YAML reader that records positions and checks each value before it builds the value.
 
 Anchors, aliases, tags, merge keys, duplicate keys and keys that are not text are errors. A text therefore cannot
-grow while it is read: memory and time are linear in its size, and the depth is limited.
+grow while it is read: memory and time are linear in its size, and the depth is limited. Only a settings file may
+have anchors and merge keys, whose expansion is limited.
 """
 
 import re
 from typing import Any
 
+import msgspec
 import yaml
 
 from coordinator.config.reading import document_stream, positions, scalars, syntax_errors
@@ -15,6 +17,11 @@ from tiercast.common import limits
 _Event = Any  # one of PyYAML's, whose stubs have no common base with anchor, tag and style
 
 _TEMPLATES = "put shared settings in `templates`, and refer to a template with `like: NAME`"
+
+ALIAS_VALUES = (
+    100_000  # that all aliases of a settings file stand for; ten times the keys of the largest checked folder
+)
+ALIAS_CHARACTERS = 4 * 1024 * 1024  # as above; several times the largest transaction
 
 _TAB = "\U0010f900"
 _BREAKS = {"\x85": "\U0010f901", "\u2028": "\U0010f902", "\u2029": "\U0010f903"}
@@ -119,7 +126,8 @@ class _Composer:
         self._source = source
         self._next = yaml.CSafeLoader(text).get_event
         self._hidden = hidden
-        self._reuse_hint = "write the values out in each place" if source.is_settings else _TEMPLATES
+        self._anchors: dict[str, tuple[Any, positions.PositionNode]] = {}
+        self._alias_values = self._alias_characters = 0
         self._names: dict[str, str] = {}
         """The interned unquoted keys. A large document repeats the same few keys many times."""
         self._path: list[str | int] = []
@@ -145,9 +153,11 @@ class _Composer:
         """
         start, kind = event.start_mark, type(event)
         line, column = start.line + 1, start.column + 1
+        if event.anchor is not None and self._source.is_settings:
+            return self._alias_or_anchor(event, key_line, key_column)
         if event.anchor is not None:
             feature = "aliases" if kind is yaml.AliasEvent else "anchors"
-            self._report(event, f"YAML {feature} are not supported", self._reuse_hint)
+            self._report(event, f"YAML {feature} are not supported", _TEMPLATES)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.PositionNode(line, column, key_line, key_column)
@@ -164,13 +174,39 @@ class _Composer:
         value, below = self._mapping() if kind is yaml.MappingStartEvent else self._sequence()
         return value, positions.PositionNode(line, column, key_line, key_column, below)
 
+    def _alias_or_anchor(self, event: _Event, key_line: int, key_column: int) -> tuple[Any, positions.PositionNode]:
+        name = event.anchor
+        if type(event) is not yaml.AliasEvent:
+            event.anchor = None
+            self._anchors.pop(name, None)  # an alias within the value would be a cycle
+            found = self._anchors[name] = self._value(event, key_line, key_column)
+            return found
+        if name not in self._anchors:
+            hint = "an anchor must be in the same file, and its value must end before the alias"
+            self._report(event, f"the alias *{name[:60]} has no anchor", hint)
+            raise _StopError
+        value, mark = self._anchors[name]
+        self._count_expansion(event, value, mark, len(self._path))
+        return value, msgspec.structs.replace(mark, key_line=key_line, key_column=key_column)
+
+    def _count_expansion(self, alias: _Event, value: Any, mark: positions.PositionNode, depth: int) -> None:  # noqa: ANN401 parsed data
+        self._alias_values += 1
+        self._alias_characters += len(value if isinstance(value, str) else mark.written)
+        self._alias_characters += sum(map(len, value)) if isinstance(value, dict) else 0
+        if self._alias_values > ALIAS_VALUES or self._alias_characters > ALIAS_CHARACTERS or depth > limits.NESTING:
+            limit = f"{ALIAS_VALUES} values, {ALIAS_CHARACTERS} characters, {limits.NESTING} levels"
+            self._report(alias, f"the aliases expand to too much (limit {limit})", "repeat fewer values")
+            raise _StopError
+        for name, below in mark.below.items() if isinstance(mark.below, dict) else enumerate(mark.below or ()):
+            self._count_expansion(alias, value[name], below, depth + 1)
+
     def _scalar(self, event: _Event, key_line: int, key_column: int) -> tuple[scalars.Scalar, positions.PositionNode]:
         start, text, value = event.start_mark, event.value, event.value
         if self._hidden:
             text = value = _restore_hidden_characters(text, event.style)
         if not event.style and text[:1] in scalars.STARTS:
             value = self._resolve(event, text)
-        written = "" if value is text else text
+        written = "" if value is text and (event.style or not self._source.is_settings) else text
         return value, positions.PositionNode(start.line + 1, start.column + 1, key_line, key_column, None, written)
 
     def _resolve(self, event: _Event, text: str) -> scalars.Scalar:
@@ -187,10 +223,16 @@ class _Composer:
         values: dict[str, Any] = {}
         below: dict[str, positions.PositionNode] = {}
         next_event, path, known = self._next, self._path, self._names
+        merged: list[tuple[Any, Any]] = []
         path.append("?")
         event: _Event
         while (kind := type(event := next_event())) is not yaml.MappingEndEvent:
             start, key = event.start_mark, None
+            if self._source.is_settings and kind is yaml.ScalarEvent and not event.style and event.value == "<<":
+                if merged:
+                    self._report(event, "the merge key appears a second time", "write one list: `<<: [*A, *B]`")
+                merged += self._merged_mappings(event)
+                continue
             if kind is yaml.ScalarEvent and event.anchor is None and event.tag is None:
                 key = known.get(event.value)
             if key is None:
@@ -204,7 +246,20 @@ class _Composer:
             elif key is not None:
                 self._report_duplicate_key(key, start, below[key])
         path.pop()
+        for more, marks in merged:  # the mapping's own names win, and then those of the first merged mapping
+            for name in [name for name in more if name not in values]:
+                values[name], below[name] = more[name], marks[name]
         return values, below
+
+    def _merged_mappings(self, key: _Event) -> list[tuple[Any, Any]]:
+        """Read the value of a merge key, and return the values and the positions of each of its mappings."""
+        self._path[-1] = "<<"
+        value, mark = self._value(self._next(), 0, 0)
+        parts = list(zip(value, mark.below, strict=True)) if isinstance(mark.below, list) else [(value, mark)]
+        if all(isinstance(one, dict) for one, _ in parts):
+            return [(one, place.below) for one, place in parts]
+        self._report(key, "a merge key needs a mapping or a list of mappings", "write it as `<<: *NAME`")
+        return []
 
     def _report_duplicate_key(self, key: str, start: Any, first: positions.PositionNode) -> None:  # noqa: ANN401 a mark of PyYAML's
         where = self._source.line(first.key_line)
@@ -222,7 +277,7 @@ class _Composer:
         self._path.pop()
         scalar = type(event) is yaml.ScalarEvent
         if scalar and not event.style and event.value == "<<":
-            self._report(event, "YAML merge keys are not supported", self._reuse_hint)
+            self._report(event, "YAML merge keys are not supported", _TEMPLATES)
         elif scalar and self._source.is_settings and not isinstance(value, str):
             self._path.append(event.value)
             return str(event.value)
@@ -231,7 +286,7 @@ class _Composer:
             self._report(event, "a key must be text, but YAML reads this key as another type", hint)
         else:
             self._path.append(value)
-            return value if event.style else self._names.setdefault(value, value)
+            return value if not scalar or event.style else self._names.setdefault(value, value)
         self._source.lost.parts.append(tuple(self._path))
         self._path.append("?")
         return None

@@ -1,110 +1,189 @@
-"""Reads and writes the YAML or JSON file of `tiercast kv apply`. Does no I/O, and key names are relative to the folder.
+"""Reads and writes the YAML or JSON files of `tiercast kv apply`. Does no I/O. Key names are relative to the folder.
 
 Invariant: a file that this module has written reads back as exactly the same keys.
 """
 
+import functools
 import re
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from coordinator.cli.output import findings as findings_output
-from coordinator.config.reading import document_stream, merge, positions
-from tiercast.api import findings
+from coordinator.config.key_schemas import checking
+from coordinator.config.reading import document_stream, merge, positions, settings_keys
+from tiercast.api import findings, kv
 from tiercast.common import key_tree
 
-_JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _WORD: Final = re.compile(r"\w[\w./@+-]*")
 _INDENT: Final = "  "
 
 
-def parse(file: str, text: str) -> dict[str, str]:
-    """Return the keys of a file with their values. Raises `InvalidError` with the position of each mistake."""
+class Layers(NamedTuple):
+    """The merged content of several files, which still has its types and positions."""
+
+    root: settings_keys.Node
+    files: Mapping[str, str]
+    blank: Sequence[str]
+    """The names of the files without any setting."""
+
+
+class Keys(NamedTuple):
+    texts: dict[str, str]
+    warnings: list[str]
+
+
+def read(files: Sequence[tuple[str, str]]) -> Layers:
+    """Merge files, each given as its name and its text. Raises `InvalidError` with the position of each mistake."""
+    nodes = [_read_one(name, text) for name, text in files]
+    return Layers(functools.reduce(_override, nodes), dict(files), [node.file for node in nodes if not node.value])
+
+
+def _read_one(file: str, text: str) -> settings_keys.Node:
     if document_stream.is_blank(text):
-        return {}
+        return settings_keys.Node({}, file, positions.PositionNode(1, 1))
     collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
     source, *others = document_stream.split_documents(file, text, collector, lost)
     source.is_settings = True
     if others:
-        others[0].report_error((1, 1), "a second document starts here", "apply one document at a time")
+        others[0].report_error((1, 1), "a second document starts here", "give each layer a file of its own")
     part = merge.read(source, needs_marks=True)
-    if part is not None and not collector.result():
-        try:
-            return key_tree.flatten(_as_written(part.value, part.marks()))
-        except key_tree.ShapeError as error:
-            source.report_error(_find_invalid_name(part.marks()) or (1, 1), error.message, error.hint)
-    raise findings_output.InvalidError(collector.result(), {file: text})
+    if part is None or collector.result():
+        raise findings_output.InvalidError(collector.result(), {file: text})
+    return _to_node(file, part.value, part.marks())
 
 
-def _as_written(value: Any, mark: positions.PositionNode, *, in_list: bool = False) -> Any:  # noqa: ANN401 parsed data
-    """Replace each scalar with its spelling. In a list, a number that JSON cannot spell, such as 010, becomes text."""
+def _to_node(file: str, value: Any, mark: positions.PositionNode) -> settings_keys.Node:  # noqa: ANN401 parsed data
     if isinstance(mark.below, dict):
-        return {name: _as_written(value[name], below, in_list=in_list) for name, below in mark.below.items()}
-    if isinstance(mark.below, list):
-        return [_as_written(item, below, in_list=True) for item, below in zip(value, mark.below, strict=True)]
-    if isinstance(value, str) or (in_list and (value is None or isinstance(value, bool))):
-        return value
-    return msgspec.Raw(mark.written) if in_list and _JSON_NUMBER.fullmatch(mark.written) else mark.written
+        value = {name: _to_node(file, value[name], below) for name, below in mark.below.items()}
+    elif isinstance(mark.below, list):
+        value = [_to_node(file, item, below) for item, below in zip(value, mark.below, strict=True)]
+    return settings_keys.Node(value, file, mark)
 
 
-def _find_invalid_name(mark: positions.PositionNode) -> tuple[int, int] | None:
-    for name, below in mark.below.items() if isinstance(mark.below, dict) else ():
-        if found := (below.key_line, below.key_column) if not name or "/" in name else _find_invalid_name(below):
-            return found
-    return None
+def _override(earlier: settings_keys.Node | None, later: settings_keys.Node) -> settings_keys.Node:
+    """Merge two mappings name by name. Any other value replaces the earlier one."""
+    if earlier is None or not (isinstance(earlier.value, dict) and isinstance(later.value, dict)):
+        return later
+    changed = {name: _override(earlier.value.get(name), below) for name, below in later.value.items()}
+    return later._replace(value=earlier.value | changed)
 
 
-def format_file(keys: Mapping[str, str], form: str) -> str:
-    """Return the text of a `yaml` or `json` file. Raises `ShapeError` if no file can hold the keys."""
+def to_keys(layers: Layers, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> Keys:
+    """Return the keys for a folder, given the schemas at, above and below it. The folder's name is absolute and ends in
+    a slash. Raises `InvalidError` with the position of each value that cannot be stored.
+    """
+    return _convert(layers, _index(folder, schemas))
+
+
+def parse(file: str, text: str) -> dict[str, str]:
+    """Return the keys of one file for a folder without a schema. Raises `InvalidError`."""
+    return to_keys(read([(file, text)])).texts
+
+
+def _index(folder: str, schemas: Iterable[kv.FolderSchema]) -> dict[str, settings_keys.Schema]:
+    """Return the schemas by the relative name at which each begins to apply. An owned folder's schema wins."""
+    found = {}
+    for one in sorted(schemas, key=lambda one: one.owned):
+        shape = checking.Folder(b"", msgspec.json.decode(one.text)).shape
+        if folder.startswith(one.prefix):
+            found[""] = settings_keys.Schema(shape.at(folder[len(one.prefix) :].split("/")[:-1]), one.owned)
+        elif one.prefix.startswith(folder):
+            found[one.prefix[len(folder) : -1]] = settings_keys.Schema(shape, one.owned)
+    return found
+
+
+def _root(schemas: Mapping[str, settings_keys.Schema]) -> settings_keys.Place:
+    return settings_keys.Place("", schemas.get("", settings_keys.NO_SCHEMA))
+
+
+def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> Keys:
+    conversion = settings_keys.Conversion(schemas)
+    conversion.add_folder(layers.root, _root(schemas))
+    if conversion.errors:
+        may_show_secret = any(schema.shape.holds_secret for schema in schemas.values())
+        raise findings_output.InvalidError(conversion.errors, {} if may_show_secret else layers.files)
+    return Keys(conversion.texts, conversion.warnings)
+
+
+def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> str:
+    """Return the text of a `yaml` or `json` file for `to_keys`. Raises `ShapeError` if no file can hold the keys."""
+    owned = _index(folder, (one for one in schemas if one.owned))
+    document = _spell(key_tree.nest(keys), _root(owned), settings_keys.Conversion(owned), form)
     if form == "json":
-        document = key_tree.nest({name: _json_value(text) for name, text in keys.items()})
         text = msgspec.json.format(msgspec.json.encode(document)).decode() + "\n"
     else:
-        text = "".join(_yaml_entries(key_tree.nest(keys), "")) or "{}\n"
-    if _try_parse(text) != keys:
-        raise key_tree.ShapeError("the keys are nested too deeply for a file, or their names are too long")
+        text = "".join(_yaml_entries(document, "")) or "{}\n"
+    try:
+        found = _convert(read([("", text)]), owned).texts
+    except findings_output.InvalidError:
+        raise key_tree.ShapeError("the keys are nested too deeply for a file, or their names are too long") from None
+    if changed := [name for name, value in keys.items() if found.get(name) != value]:
+        raise key_tree.ShapeError(f"no file can hold the key {changed[0]!r} unchanged")
     return text
 
 
-def _try_parse(text: str) -> dict[str, str] | None:
+def _spell(
+    folder: Mapping[str, Any], place: settings_keys.Place, conversion: settings_keys.Conversion, form: str
+) -> dict[str, Any]:
+    """Replace each text of a nested folder with its spelling in the file."""
+    spell = _json_value if form == "json" else _yaml_value
+    return {
+        name: spell(value, child) if isinstance(value := folder[name], str) else _spell(value, child, conversion, form)
+        for name, child in conversion.children(place, folder)
+    }
+
+
+def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
+    """Return whether a file with the single name `key` gives this text at a place, without a warning."""
+    conversion = settings_keys.Conversion({})
     try:
-        return parse("", text)
+        root = _read_one("", file)
     except findings_output.InvalidError:
-        return None
+        return False
+    if root.value.keys() == {"key"}:
+        conversion.add(root.value["key"], place)
+    is_quiet = (
+        place.schema.shape.is_untyped
+        or isinstance(root.value.get("key", root).value, dict | list)
+        or not conversion.warnings
+    )
+    return conversion.texts == {place.name: text} and not conversion.errors and is_quiet
 
 
-def _json_value(text: str) -> object:
+def _json_value(text: str, place: settings_keys.Place) -> object:
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError):
         return text
-    return msgspec.Raw(text) if _try_parse(f'{{"key": {text}}}') == {"key": text} else text
+    return msgspec.Raw(text) if _reads_back(f'{{"key": {text}}}', text, place) else text
 
 
 def _yaml_entries(folder: Mapping[str, Any], indent: str) -> Iterator[str]:
     for name, value in folder.items():
         head = f"{indent}{name if _WORD.fullmatch(name) else _quote(name)}:"
         if isinstance(value, str):
-            yield head + " " + re.sub(r"\n(?=.)", "\n" + indent, _yaml_value(value)) + "\n"
+            yield head + " " + re.sub(r"\n(?=.)", "\n" + indent, value) + "\n"
         else:
             yield head + "\n"
             yield from _yaml_entries(value, indent + _INDENT)
 
 
-def _yaml_value(text: str) -> str:
+def _yaml_value(text: str, place: settings_keys.Place) -> str:
     """Return the most readable spelling of a value that reads back unchanged."""
-    if _WORD.fullmatch(text):
+    if _WORD.fullmatch(text) and not place.schema.is_owned:
         return text
     if not text or not text.replace("\n", "").isprintable():
         return _quote(text)
-    spelling = text
     if "\n" in text:
         lines = (line and _INDENT + line for line in text.removesuffix("\n").split("\n"))
         spelling = "\n".join(("|" if text.endswith("\n") else "|-", *lines))
-    elif _try_parse(f"key: {text}\n") != {"key": text}:
+    elif _reads_back(f"key: {text}\n", text, place):
+        return text
+    else:
         spelling = "'" + text.replace("'", "''") + "'"
-    return spelling if _try_parse(f"key: {spelling}\n") == {"key": text} else _quote(text)
+    return spelling if _reads_back(f"key: {spelling}\n", text, place) else _quote(text)
 
 
 def _quote(text: str) -> str:

@@ -1,0 +1,294 @@
+"""Turns the content of settings files into keys, and finds the values that a program would not get as they are meant.
+
+Invariants: outside an owned folder, the keys do not depend on any schema. Inside, a scalar is respelled only if its own
+spelling would be misread. No warning or error quotes a value.
+"""
+
+import math
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from coordinator.config.reading import positions
+from tiercast.api import findings
+from tiercast.common import key_shapes, key_tree, limits, wording
+
+_JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_GROUPED: Final = re.compile(r"[-+]?[1-9][0-9]{0,30}(_[0-9]{1,30}){1,10}(\.[0-9]+)?")
+_OCTAL: Final = re.compile(r"[-+]?0+[1-7][0-7]+")
+_BOOLEANS: Final = {
+    spell(word): value
+    for words, value in ((("yes", "on", "1"), True), (("no", "off", "0"), False))
+    for word in words
+    for spell in (str.lower, str.title, str.upper)
+}
+_DATE_OR_TIME: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
+_RESPELLINGS: Final = (
+    ("duration", re.compile(r"(-?)([0-9]+(?:\.[0-9]+)?)"), r"\1PT\2S"),
+    ("duration", re.compile(r"([0-9]+):([0-5][0-9]):([0-5][0-9](?:\.[0-9]+)?)"), r"PT\1H\2M\3S"),
+    ("duration", re.compile(r"([0-9]+) ?(?:d|days?)"), r"P\1D"),
+    ("date-time", re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}"), r"\g<0>T00:00:00"),
+    ("date-time", re.compile(r"([-0-9]{10}[T ][0-9]{2}:[0-9]{2})(Z|[-+][0-9:]{4,5}|)"), r"\1:00\2"),
+)
+"""For a format, the spellings that pydantic or msgspec accept, and the standard spelling of each."""
+_LOST: Final = "these values reach a program as text, because the schema gives them no type: {}; declare their types"
+_AMBIGUOUS: Final = (
+    "these values may reach a program with another type than in the file, because the schema allows several: {}; "
+    "quote a text, or declare one type (for a Decimal, `format: decimal`)"
+)
+_UNCLEAR: Final = "these values are stored as text, although some YAML readers give them another type: {}; quote them"
+_NULL: Final = "these values are null or blank in the file, but reach a program as text: {}"
+_DEFAULT: Final = "these settings lose their value from the default of a mapping, which the file replaces: {}"
+
+
+class Node(NamedTuple):
+    """A value of a file. A mapping or a list consists of further nodes."""
+
+    value: Any
+    file: str
+    mark: positions.PositionNode
+
+    @property
+    def text(self) -> str:
+        return self.value if isinstance(self.value, str) else self.mark.written
+
+
+class Schema(NamedTuple):
+    shape: key_shapes.Shape
+    is_owned: bool = False
+
+
+NO_SCHEMA: Final = Schema(key_shapes.Shape(False))
+
+
+class Place(NamedTuple):
+    """A key, a folder or a part of a key's value."""
+
+    name: str
+    schema: Schema
+
+    def child(self, name: str, siblings: key_shapes.Shape) -> "Place":
+        """`siblings` is the shape of this place, narrowed by all names that it has."""
+        shape = (siblings if siblings.allows(name) else self.schema.shape).child(name)
+        schema = self.schema if self.schema is NO_SCHEMA else Schema(shape, self.schema.is_owned)
+        return Place(f"{self.name}/{name}" if self.name else name, schema)
+
+
+class Conversion:
+    """Collects the keys, the warnings and the errors of one folder."""
+
+    def __init__(self, schemas: Mapping[str, Schema]) -> None:
+        """`schemas` has the schema of each folder at which one begins, by its relative name without a final slash."""
+        self.texts: dict[str, str] = {}
+        self.errors: list[findings.Finding] = []
+        self._schemas, self._name_bytes = schemas, 0
+        self._warned: dict[str, dict[str, None]] = {}
+
+    @property
+    def warnings(self) -> list[str]:
+        listed = ((form, wording.listing(names, 20)) for form, names in self._warned.items())
+        return [wording.escape_line_breaks(form.format(names)) for form, names in listed]
+
+    def children(self, place: Place, texts: Mapping[str, object]) -> Iterator[tuple[str, Place]]:
+        """Yield the place of each name in a mapping."""
+        shape = place.schema.shape.narrow(texts)
+        for name in texts:
+            child = place.child(name, shape)
+            own = self._schemas.get(child.name)
+            yield name, child._replace(schema=own) if own and not child.schema.is_owned else child
+
+    def add_folder(self, node: Node, place: Place) -> None:
+        for name, child in self._entries(node, place):
+            below = node.value[name]
+            self._name_bytes += len(child.name)
+            if self._name_bytes > limits.DOCUMENT_BYTES:
+                self._reject(node, f"the names of the keys are too long (limit {limits.DOCUMENT_BYTES} bytes in all)")
+                return
+            if name and "/" not in name:
+                self.add(below, child)
+            else:
+                hint = "a name must be a non-empty text without a slash; write a folder as a nested mapping"
+                where = f" in {place.name + '/'!r}" if place.name else ""
+                self._reject(below, f"invalid name {name!r}{where}", hint, at_key=True)
+
+    def _entries(self, node: Node, place: Place) -> Iterator[tuple[str, Place]]:
+        if place.schema is not NO_SCHEMA:
+            self._check_default(node, place)
+        return self.children(place, {name: one.text for name, one in node.value.items()})
+
+    def add(self, node: Node, place: Place) -> None:
+        shape, is_owned = place.schema
+        if not isinstance(node.value, dict | list):
+            self.texts[place.name] = node.text if place.schema is NO_SCHEMA else self._scalar_key(node, place)
+        elif place.name in self._schemas and place.schema.is_owned and node.value == {}:
+            pass  # the owned folder itself, which cannot be a key
+        elif isinstance(node.value, dict) and node.value and not self._is_one_value(node, place):
+            self.add_folder(node, place)
+        else:
+            if place.schema is not NO_SCHEMA and shape.is_untyped:
+                self._warn(_LOST, place)
+            value = self._typed(node, place) if is_owned and not shape.is_untyped else _as_written(node)
+            self.texts[place.name] = msgspec.json.encode(value).decode()
+
+    def _is_one_value(self, node: Node, place: Place) -> bool:
+        shape, is_owned = place.schema
+        if not is_owned or place.name in self._schemas or "object" not in shape.types:
+            return False
+        return shape.is_free_form or any(not name or "/" in name for name in node.value)
+
+    def _typed(self, node: Node, place: Place) -> object:
+        """Return a part of a JSON value in an owned folder."""
+        if isinstance(node.value, dict):
+            return {name: self._typed(node.value[name], child) for name, child in self._entries(node, place)}
+        if isinstance(node.value, list):
+            shapes = map(place.schema.shape.item, range(len(node.value)))
+            places = (Place(place.name, Schema(shape, is_owned=True)) for shape in shapes)
+            return list(map(self._typed, node.value, places))
+        value = self._meaning(node, place)
+        return msgspec.Raw(node.text) if _is_number(value) and _JSON_NUMBER.fullmatch(node.text) else value
+
+    def _scalar_key(self, node: Node, place: Place) -> str:
+        shape, is_owned = place.schema
+        text = node.text
+        if shape.is_untyped:
+            if not _is_same(shape.decode(text), node.value) or _is_unclear(node):
+                self._warn(_LOST, place)
+            return text
+        if not is_owned and "string" not in shape.types:
+            return text  # the coordinator rejects what it cannot decode
+        value = self._meaning(node, place)
+        is_respelled = not _is_same(shape.decode(text), value) and not (
+            _is_number(value) and _JSON_NUMBER.fullmatch(text)
+        )
+        if is_owned and is_respelled:
+            text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        arriving = shape.decode(text)
+        if is_owned and arriving is None and value is not None:
+            self._reject(
+                node,
+                f"{place.name} is optional, so a program would read this text as null",
+                "for null, remove the quotes",
+            )
+        elif value is None and arriving is not None:
+            self._warn(_NULL, place)
+        elif not _is_same(arriving, value) and shape.types > {"string"} and _formats(shape) != {"decimal"}:
+            self._warn(_AMBIGUOUS, place)
+        return text
+
+    def _meaning(self, node: Node, place: Place) -> object:
+        """Return the value that a scalar stands for in a field of this type."""
+        shape, value, text = place.schema.shape, node.value, node.text
+        if shape.is_secret or (text and text in shape.choices and (value is not None or "null" not in shape.types)):
+            return text  # the coordinator rejects a secret, without showing its line
+        if value is None:
+            if place.schema.is_owned and not shape.is_untyped and "null" not in shape.types:
+                hint = 'give a value or remove the line; for a text, use quotes, as in ""'
+                self._reject(
+                    node, f"{place.name} is {'null' if text else 'blank'}, which its schema does not allow", hint
+                )
+            return None
+        if _is_number(value) and not _JSON_NUMBER.fullmatch(text) and re.search("[nN]|[eE].?[0-9]{3}|[0-9]{19}", text):
+            value = text  # not finite, or beyond the reader's range
+            if shape.is_untyped:
+                self._warn(_UNCLEAR, place)
+        if shape.is_untyped:
+            if _is_unclear(node):
+                self._warn(_UNCLEAR, place)
+            return text if _is_unclear(node) else value
+        if "string" in shape.types:
+            return self._text_or_other(node._replace(value=value), place)
+        return self._number_or_boolean(node._replace(value=value), place)
+
+    def _number_or_boolean(self, node: Node, place: Place) -> object:
+        """Return the value of a scalar for a field that accepts no text."""
+        shape, value, text = place.schema.shape, node.value, node.text
+        if (
+            "boolean" in shape.types
+            and text in _BOOLEANS
+            and not (text.isdigit() and shape.types & {"integer", "number"})
+        ):
+            return _BOOLEANS[text]
+        if _OCTAL.fullmatch(text) and shape.types & {"integer", "number"}:
+            hint = "remove the leading zero, or begin an octal number with 0o"
+            self._reject(node, f"{place.name} has a leading zero, so it could be decimal or octal", hint)
+        if isinstance(value, str):
+            return shape.decode(text.replace("_", "").removeprefix("+") if _GROUPED.fullmatch(text) else text)
+        return value
+
+    def _text_or_other(self, node: Node, place: Place) -> object:
+        """Return the value of a scalar for a field that accepts a text."""
+        shape, text = place.schema.shape, node.text
+        others = shape.types & {"integer", "number", "boolean"}
+        own = (
+            {"boolean"}
+            if isinstance(node.value, bool)
+            else {"number"}
+            if isinstance(node.value, float)
+            else {"integer", "number"}
+        )
+        if not isinstance(node.value, str) and others & own and not _is_unclear(node):
+            return node.value
+        formats = _formats(shape)
+        if others and formats != {"decimal"} and (_is_unclear(node) or not isinstance(node.value, str)):
+            self._warn(_AMBIGUOUS, place)
+        for name, pattern, standard in _RESPELLINGS:
+            is_meant = formats == {name} or (name in formats and not isinstance(node.value, str))
+            if is_meant and (match := pattern.fullmatch(text)):
+                return match.expand(standard)
+        return text
+
+    def _check_default(self, node: Node, place: Place) -> None:
+        """Warn if a mapping lacks a name for which its default has another value than the name's own default."""
+        shape = place.schema.shape
+        defaults = (part["default"] for part in shape.parts if isinstance(part.get("default"), dict))
+        narrowed = shape.narrow({name: one.text for name, one in node.value.items()})
+        for name, value in next(defaults, {}).items() if place.name else ():
+            child = narrowed.child(name)
+            is_kept = name in node.value or any(part.get("default", math.nan) == value for part in child.parts)
+            if not (is_kept or child.is_secret) and narrowed.allows(name):
+                self._warn(_DEFAULT, place.child(name, narrowed))
+
+    def _warn(self, form: str, place: Place) -> None:
+        self._warned.setdefault(form, {})[place.name] = None
+
+    def _reject(self, node: Node, message: str, hint: str = "", *, at_key: bool = False) -> None:
+        mark = node.mark
+        line, column = (mark.key_line, mark.key_column) if at_key else (mark.line, mark.column)
+        if len(self.errors) < limits.FINDINGS:
+            self.errors.append(findings.Finding("S00", "error", (), message, hint, node.file, line, column))
+
+
+def _as_written(node: Node) -> object:
+    """Return a JSON value in which each number keeps its spelling. One that JSON cannot spell, such as 010, is text."""
+    if isinstance(node.value, dict):
+        return {name: _as_written(below) for name, below in node.value.items()}
+    if isinstance(node.value, list):
+        return list(map(_as_written, node.value))
+    if not _is_number(node.value):
+        return node.value
+    return msgspec.Raw(node.text) if _JSON_NUMBER.fullmatch(node.text) else node.text
+
+
+def _formats(shape: key_shapes.Shape) -> set[str]:
+    """Return the format of each string that a field allows. An empty text stands for any string."""
+    outer = next((one["format"] for one in shape.schemas if isinstance(one, dict) and "format" in one), "")
+    formats = {part.get("format", outer) for part in shape.parts if "string" in part.get("type", ())}
+    is_decimal = any(part.get("pattern", "").startswith(key_tree.PYDANTIC_DECIMAL) for part in shape.parts)
+    return {"decimal"} if is_decimal else formats
+
+
+def _is_unclear(node: Node) -> bool:
+    """Return whether the versions 1.1 and 1.2 of YAML disagree on a scalar."""
+    text = node.mark.written
+    is_word = text in _BOOLEANS and not text.isdigit()
+    return is_word or any(pattern.fullmatch(text) for pattern in (_GROUPED, _OCTAL, _DATE_OR_TIME))
+
+
+def _is_number(value: object) -> bool:
+    return type(value) in {int, float}
+
+
+def _is_same(one: object, other: object) -> bool:
+    return (_is_number(one) and _is_number(other)) or (type(one) is type(other) and one == other)
