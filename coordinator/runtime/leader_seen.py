@@ -29,12 +29,16 @@ class LastLeaderTime:
         self._clock = clock
         self._held: float | None = None
         self._noted = -NOTED_S
-        self.until = 0.0
-        """The last wall-clock time at which a coordinator was known to be the leader, or 0 if there is no such
-        time.
-        """
+        self._until = 0.0
         with contextlib.suppress(OSError):
-            self.until = path.stat().st_mtime
+            self._until = path.stat().st_mtime
+
+    @property
+    def until(self) -> float:
+        """The last wall-clock time at which a coordinator was known to be the leader, or 0 if there is no such
+        time. A time in the future comes from a wrong clock, and says nothing.
+        """
+        return self._until if self._until <= self._clock.wall() else 0.0
 
     def record_leading(self) -> None:
         """Record that the coordinator on this machine is the leader now."""
@@ -54,11 +58,11 @@ class LastLeaderTime:
         self._held = None
 
     def _record(self, wall: float) -> None:
-        self.until = max(self.until, wall)
+        self._until = max(self.until, wall)
         now = self._clock.monotonic()
         if now - self._noted < NOTED_S:
             return
         self._noted = now
         with contextlib.suppress(OSError):  # without it an absence counts from what was committed last
             self._path.touch(mode=0o600)
-            os.utime(self._path, (self.until, self.until))
+            os.utime(self._path, (self._until, self._until))

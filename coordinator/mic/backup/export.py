@@ -234,7 +234,8 @@ async def finish(ctx: context.RequestContext, caller: context.Caller, request: b
         if state.last is not None and request.id == state.last_id:  # a repeated request
             return state.last
         record = _find(ctx, caller, request.id).record
-        last = record if state.last is None or record.created >= state.last.created else state.last
+        # A backup that began later stays the last one, unless a wrong clock has dated it in the future.
+        last = state.last if state.last and record.created < state.last.created <= ctx.clock.wall() else record
         await _audit(ctx, caller, f"backup {request.id} of revision {record.version.revision} completed", last)
         state.last, state.last_id = last, request.id
         state.end(request.id)

@@ -49,12 +49,13 @@ class OpenProblemRegistry:
                 before = None  # it needs attention only from now on
             elif before is not None and severity == problems.INFO and is_unknown(before.problem):
                 severity = before.problem.severity  # a failed role that is starting again has not recovered yet
-            since = (problem.since or wall) if before is None else before.problem.since
-            noticed = wall if before is None else min(before.noticed, wall)  # the clock may have been set back
+            # The clock may have been set back since the problem was noticed.
+            since = before.problem.since if before and before.problem.since <= wall else problem.since or wall
+            noticed = wall if before is None else min(before.noticed, wall)
             entries[problem.id] = Entry(msgspec.structs.replace(problem, since=since, severity=severity), noticed)
         for key, entry in self.entries.items():
             if key not in entries and is_unknown(entry.problem):
-                entries[key] = msgspec.structs.replace(entry, is_listed=False)
+                entries[key] = msgspec.structs.replace(entry, is_listed=False, noticed=min(entry.noticed, wall))
         self.entries = entries
 
     def listed_problems(self) -> list[problems.OpenProblem]:

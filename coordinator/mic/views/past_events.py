@@ -38,10 +38,8 @@ async def list_events(
     matches: list[views.Event] = []
     next_cursor = 0
     for number, event in list(stored_log.events()):
-        if event.wall < request.since:
-            break
-        if request.before and number >= request.before:
-            continue
+        if event.wall < request.since or (request.before and number >= request.before):
+            continue  # an earlier event can have a later time, if the clock was wrong
         match = await _filter_event(ctx, request, event)
         if match is None or not (view := _view(number, match)).concerns(request.application):
             continue

@@ -163,7 +163,7 @@ class _MemberPort:
         )
         names = sorted({context.server, "localhost", *members})
         subject = keys.number, addresses, names
-        if self._issued is None or self._issued[0] != subject or wall - self._issued[1] > RENEWED_S:
+        if self._issued is None or self._issued[0] != subject or not 0 <= wall - self._issued[1] <= RENEWED_S:
             key = certificates.new_key()
             cert = authority.issue_https(keys, certificates.public_pem(key), addresses, names, wall)
             self._issued = subject, wall, cert, key

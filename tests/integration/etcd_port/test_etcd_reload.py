@@ -94,6 +94,20 @@ async def test_a_client_without_a_certificate_loses_its_connection_when_certific
         assert "etcdserver" in await version()
 
 
+@pytest.mark.parametrize("days", [60, -60])
+async def test_a_certificate_from_a_wrong_clock_is_replaced_once_the_clock_is_right(server, monkeypatch, days):
+    own, port = ports.several(2)
+    trust = ssl.create_default_context(cafile=server.directory / "identity" / "ca.pem")
+    params = core_params.MicParams(port=own, etcd_port=port, etcd_certificates=False)
+    async with server.running("mic1", mic.MicRole(), params) as instance, aiohttp.ClientSession() as session:
+        listener, wrong = instance._etcd._port, time.time() + days * 86400
+        with monkeypatch.context() as patched:
+            patched.setattr(type(listener._context.clock), "wall", lambda _self: wrong)
+            from_wrong_clock = listener._current_tls()
+        async with session.get(f"https://{roles.C1}:{port}/version", ssl=trust) as response:
+            assert (response.status, listener._current_tls() == from_wrong_clock) == (200, False)
+
+
 async def test_the_coordinator_accepts_forwarded_writes_only_while_it_has_an_etcd_port(server):
     async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=ports.free())) as instance:
         for port in (ports.free(), None):

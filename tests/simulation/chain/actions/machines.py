@@ -75,6 +75,12 @@ def set_clock(world, server, error, seconds):
         world.records.disturbed(0, server=server, only={"clock"})[-1].error_s = machine.clock_error_s
 
 
+@registry.fault(server=registry.any_server, days=("+60", "-60"), seconds=(3, 12))
+def jump_clock(world, server, days, seconds):
+    """The server's clock jumps by `days` and soon returns, so what it has dated meanwhile stays wrong."""
+    set_clock(world, server, 24 * 60 * int(days), seconds)
+
+
 @registry.fault(server=registry.server, folder=("state", "ledger"))
 def wipe(world, server, folder):
     """A server comes back without the data of its roles, or without its copy of the configuration."""

@@ -17,6 +17,17 @@ def test_it_is_known_after_a_restart(tmp_path: pathlib.Path) -> None:
     assert abs(leader_seen.LastLeaderTime(tmp_path / "f", clock).until - clock.wall()) < 0.001
 
 
+def test_a_time_from_a_fast_clock_is_forgotten(tmp_path: pathlib.Path) -> None:
+    clock = terminal.Clock()
+    seen = leader_seen.LastLeaderTime(tmp_path / "f", clock)
+    clock.now += 86400.0
+    seen.record_leading()
+    clock.now -= 86400.0
+    assert (seen.until, leader_seen.LastLeaderTime(tmp_path / "f", clock).until) == (0.0, 0.0)
+    seen.record_leading()
+    assert seen.until == clock.wall()
+
+
 def test_the_lease_of_a_mic_that_is_gone_counts_for_nothing(tmp_path: pathlib.Path) -> None:
     clock = terminal.Clock()
     seen = leader_seen.LastLeaderTime(tmp_path / "f", clock)
