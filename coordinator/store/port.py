@@ -270,6 +270,18 @@ class External(Protocol):
         """
         ...
 
+    async def get_earlier(self, wanted: Sequence[tuple[bytes, int]]) -> list[KeyValue | None]:
+        """Read many keys with few requests, each key at its own past revision. The revisions must be in ascending
+        order. The result has None for a key that did not exist, or whose revision is compacted.
+        """
+        ...
+
+    async def expire(self, lease: int, guard: commands.Guard) -> None:
+        """End a lease whose holder has not asked for it. `revoke` checks `guard` only beforehand, whereas this method
+        deletes no key once `guard` is false. In exchange, hundreds of keys may need several revisions.
+        """
+        ...
+
     async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
         """Return the result of `act`, for which `get(key)` may return a remembered item. The first scan or transaction
         of `act` checks that item. If the key has changed, nothing is written, and `act` runs again with the new item.
@@ -389,7 +401,7 @@ class Store(Protocol):
         ...
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
-        """Revoke a lease immediately and delete its keys. Raises `NotFoundError` if it has expired."""
+        """Revoke a lease and delete its keys at one revision. Raises `NotFoundError` if it has expired."""
         ...
 
     @property

@@ -9,6 +9,7 @@ import signal
 import ssl
 import subprocess
 import tempfile
+import urllib.error
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Self, TypeVar
@@ -164,6 +165,12 @@ class Cluster:
         with urllib.request.urlopen(request, timeout=ANSWER_S, context=context) as answer:
             return dict(msgspec.json.decode(answer.read()))
 
+    def revoke_leases(self) -> None:
+        """End the leases that earlier tests have left. Their expiry would raise the revision during a later test."""
+        for lease in self.ask(self.names[0], "/v3/lease/leases").get("leases", ()):
+            with contextlib.suppress(urllib.error.HTTPError):  # it has just expired
+                self.ask(self.names[0], "/v3/lease/revoke", ID=lease["ID"])
+
     # --- addresses and access -----------------------------------------------------------------------------------------
 
     def data(self, name: str) -> pathlib.Path:
@@ -275,4 +282,5 @@ def shared(members: int) -> Cluster:
         atexit.register(shutil.rmtree, made.directory.parent, ignore_errors=True)
         atexit.register(made.end)
         _SHARED[members] = made.__enter__()
+    _SHARED[members].revoke_leases()
     return _SHARED[members]

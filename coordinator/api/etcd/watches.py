@@ -260,9 +260,11 @@ class _Watches:
             if followed.span.has(event.item.key):
                 followed.quiet_since = event.item.mod_revision + 1
                 if excluding_filter(event) not in followed.request.filters:
-                    changes.append(await self._with_previous_value(followed, event))
+                    changes.append(Change(event))
             if not count % limits.KV_EVENTS_PER_TURN:
                 await anyio.sleep(limits.KV_TURN_PAUSE_S)
+        if followed.request.prev_kv:
+            changes = await _with_previous_values(self._ctx.store, changes)
         for part in split_events(changes):
             last = part[-1].event.item.mod_revision
             revision = batch.revision if part[-1] is changes[-1] else last
@@ -283,16 +285,6 @@ class _Watches:
                 await anyio.sleep(limits.KV_TURN_PAUSE_S)
             response.events.extend(map(encode_event, changes[start : start + limits.KV_EVENTS_PER_TURN]))
         return response
-
-    async def _with_previous_value(self, followed: _Watch, event: port.Event) -> Change:
-        item = event.item
-        if not followed.request.prev_kv or (not event.deleted and item.create_revision == item.mod_revision):
-            return Change(event)
-        try:
-            page = await self._ctx.store.scan(item.key, limit=1, revision=item.mod_revision - 1)
-        except errors.ConflictError:  # compacted, or there is none
-            return Change(event)
-        return Change(event, next((result for result in page.items if result.key == item.key), None))
 
     async def _handle_compaction(self, followed: _Watch, batch: port.Batch) -> bool:
         """Handle a watch that has fallen behind a compaction of the store, and return whether the watch continues.
@@ -351,6 +343,24 @@ async def watch(
         tasks.start_soon(stream.notify_progress)
         with contextlib.closing(stream):
             await stream.handle_requests(requests)
+
+
+async def _with_previous_values(store: port.Store, changes: Sequence[Change]) -> list[Change]:
+    """Add each key's previous item to a batch of changes, unless the key is new or that item is compacted."""
+    wanted = [(item.key, item.mod_revision - 1) for change in changes if (item := change.event.item).version != 1]
+    found: list[port.KeyValue | None] = []
+    if isinstance(store, port.External):
+        found = await store.get_earlier(wanted)
+    for count, (key, revision) in enumerate(wanted[len(found) :], 1):
+        try:
+            page = await store.scan(key, limit=1, revision=revision)
+            found.append(next((item for item in page.items if item.key == key), None))
+        except errors.ConflictError:  # compacted
+            found.append(None)
+        if not count % limits.KV_EVENTS_PER_TURN:
+            await anyio.sleep(limits.KV_TURN_PAUSE_S)
+    before = iter(found)
+    return [one if one.event.item.version == 1 else Change(one.event, next(before)) for one in changes]
 
 
 def split_events(items: Sequence[Change]) -> Iterator[Sequence[Change]]:

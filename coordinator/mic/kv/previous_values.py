@@ -16,11 +16,14 @@ from tiercast.common import limits
 TRANSACTION_BYTES: Final = (
     16 * 1024 * 1024
 )  # of one transaction's previous values, which cannot be split into responses
+READ_AHEAD: Final = 32  # events whose previous values an external store returns for one request
 
 Scan = Callable[[watch.ScanQuery, int], Awaitable[port.Scan]]
 
 
-async def read(scan: Scan, prefix: bytes, events: Sequence[port.Event], limit: int) -> list[port.KeyValue | None]:
+async def read(
+    scan: Scan, prefix: bytes, events: Sequence[port.Event], limit: int, external: port.External | None = None
+) -> list[port.KeyValue | None]:
     """Return the previous item of each leading event, for about `limit` events and one response. The result covers
     whole transactions, and is empty if the first transaction's previous values are compacted or too large.
     """
@@ -30,6 +33,8 @@ async def read(scan: Scan, prefix: bytes, events: Sequence[port.Event], limit: i
     for revision, group in itertools.groupby(events, lambda event: event.item.mod_revision):
         changes = list(group)
         existing = {event.item.key for event in changes if event.deleted or event.item.create_revision != revision}
+        if external is not None and len(changes) <= READ_AHEAD and existing - latest.keys():
+            latest |= await _read_ahead(external, events[len(found) : len(found) + READ_AHEAD], latest)
         stored = await _read_keys(scan, prefix, sorted(existing - latest.keys()), revision - 1)
         if stored is None:
             break
@@ -42,6 +47,17 @@ async def read(scan: Scan, prefix: bytes, events: Sequence[port.Event], limit: i
         if len(found) >= limit or size_bytes > limits.KV_PAGE_BYTES:
             break
     return found
+
+
+async def _read_ahead(
+    store: port.External, events: Sequence[port.Event], known: dict[bytes, port.KeyValue]
+) -> dict[bytes, port.KeyValue]:
+    """Read the items that the keys had before their first change among `events`."""
+    first: dict[bytes, int] = {}
+    for event in events:
+        if event.item.key not in known:
+            first.setdefault(event.item.key, event.item.mod_revision - 1)
+    return {item.key: item for item in await store.get_earlier(list(first.items())) if item is not None}
 
 
 async def _read_keys(

@@ -64,6 +64,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 async def store(cluster):
+    cluster.revoke_leases()
     async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
         opened.start_serving()
         yield opened
@@ -87,7 +88,7 @@ async def test_a_shared_etcd_is_not_compacted_but_warns_and_can_be_backed_up_whe
                 served.ctx, export.Source(world.disk, tmp_path / "backups", world.store.snapshot)
             )
             seen = []
-            with contextlib.suppress(errors.NoSpaceError):
+            with contextlib.suppress(errors.NoSpaceError, errors.UnknownOutcomeError):
                 for _ in range(100):
                     seen.append(await store_problems(served.ctx))
                     await world.store.commit(put(b"/same", os.urandom(200_000)))

@@ -44,6 +44,7 @@ def patient_probes(monkeypatch):
 
 @pytest.fixture
 async def store(cluster):
+    cluster.revoke_leases()
     async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}") as opened:
         opened.gateway.patience_s = WITHIN_S
         await use_grpc(opened)
@@ -239,7 +240,7 @@ async def test_a_premise_fits_into_a_transaction_with_many_conditions_and_ends_w
     assert (succeeded, seen, await task, (await store.get(b"/c/0")).version) == (True, [b"1", b"2"], None, 1)
 
 
-async def test_a_revocation_deletes_exactly_the_keys_that_are_attached_by_then(cluster, store):
+async def test_an_expiry_deletes_exactly_the_keys_that_are_attached_by_then(cluster, store):
     async def commit(through, term, *operations):
         guard = (commands.compare_value(b"/term", term),)
         assert (await through.commit(commands.Txn(guard, operations))).succeeded
@@ -248,14 +249,14 @@ async def test_a_revocation_deletes_exactly_the_keys_that_are_attached_by_then(c
     await store.commit(commands.Txn(success=(commands.put(b"/term", b"1"),)))
     moved, shared = await store.grant(600), await store.grant(600)
     await commit(store, b"1", commands.put(b"/k/left", b"", lease=moved), commands.put(b"/k/a", b"", lease=moved))
-    await store.revoke(moved, await commit(store, b"1", commands.put(b"/k/left", b"")))
+    await store.expire(moved, await commit(store, b"1", commands.put(b"/k/left", b"")))
 
     await commit(store, b"1", commands.put(b"/k/b", b"", lease=shared), commands.put(b"/term", b"2"))
     async with await cluster.store(store.gateway.access.address.prefix) as other:
         await commit(other, b"2", commands.put(b"/k/c", b"", lease=shared), commands.put(b"/term", b"3"))
     guard = await commit(store, b"3", commands.put(b"/k/d", b"", lease=shared))
     watch = store.watch(b"/k/", (await store.scan(b"/k/")).revision + 1)
-    await store.revoke(shared, guard)
+    await store.expire(shared, guard)
     deleted = await watch.next()
     assert sorted((event.item.key, event.item.mod_revision) for event in deleted.events) == [
         (key, deleted.revision) for key in (b"/k/b", b"/k/c", b"/k/d")

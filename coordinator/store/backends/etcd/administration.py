@@ -26,6 +26,7 @@ from coordinator.store.backends.etcd import (
     large_values,
     messages,
     reads,
+    space,
     transactions,
 )
 from coordinator.store.backends.raft import log
@@ -169,8 +170,13 @@ async def activate_root(
     )
     unchanged = transactions.unchanged(guard, location.guard_revision)
     request = {"compare": [unchanged], "success": [transactions.put_request(guard, guard_value)]}
-    answer = await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.ONCE)
-    if not answer.succeeded:
+    try:
+        succeeded = (await through.call(messages.TXN, request, messages.Txn, gateway.RetryMode.ONCE)).succeeded
+    except errors.NoSpaceError as full:
+        current = await space.check_rejected(through, full, 0, guard)
+        if not (succeeded := current.value == guard_value):
+            raise
+    if not succeeded:
         raise errors.ConflictError("another process changed the store in etcd at the same time")
 
 
@@ -259,8 +265,7 @@ async def _is_referenced(
             ]
         }
         answer = await through.call(messages.TXN, request, messages.Txn)
-        items = [item for done in answer.responses if done.response_range for item in done.response_range.kvs]
-        stored = [large_values.decode_value(item.value) for item in items]
+        stored = [large_values.decode_value(item.value) for item in answer.items]
         if any(isinstance(reference, large_values.ChunkReference) and reference.group == group for reference in stored):
             return True
     return False

@@ -1,24 +1,25 @@
 """Implements conditional lease commands on etcd. etcd's own lease commands have no conditions, so a transaction
 checks the conditions first.
 
-A renewal may be delayed between the check and its execution. Such a renewal still extends the lease, but that
-breaks no guarantee.
+A renewal or a revocation may be delayed between the check and its execution. That breaks no guarantee, because it
+still does what the lease's holder has asked for.
 
-A lease is revoked in two steps. First, a conditional transaction deletes the lease's keys. Then etcd revokes the
-lease itself. If a key is attached to the lease between the two steps, the key is removed as if the lease had
-expired.
+A delayed expiry, however, could undo a renewal that the next leader has confirmed. The keys of an expired lease are
+therefore deleted by conditional transactions, before etcd revokes the lease itself.
 
 Invariant: once the conditions fail, no later step of the command has any effect.
 """
 
+from collections.abc import Iterator
 from typing import Final, Protocol
 
 from coordinator.store import commands, port
-from coordinator.store.backends.etcd import gateway, keys, messages
+from coordinator.store.backends.etcd import gateway, keys, large_values, messages, transactions
 from tiercast import errors
 
-# Keys deleted per transaction, each with one compare. With the caller's conditions, they fit into one group.
-AT_ONCE: Final = 48
+# Keys deleted per transaction, each with one compare. The rest of etcd's limit is for the caller's conditions.
+AT_ONCE: Final = transactions.COMPARES - 6
+KNOWN_KEYS: Final = 48  # per lease; with the caller's conditions, they fit into one group of compares
 KNOWN_LEASES: Final = 4096  # the oldest one is forgotten first
 TRIES: Final = 8  # limits the attempts if keys keep moving to other leases
 
@@ -30,7 +31,7 @@ class Store(Protocol):
 
 
 class KnownKeys:
-    """The keys that this process has attached to its newest leases, so that a revocation need not ask etcd for them.
+    """The keys that this process has attached to its newest leases, so that an expiry need not ask etcd for them.
 
     The keys are complete only if no other process has written since the grant. That is certain while the condition that
     guarded the first of those writes still holds, because that condition is the leadership term.
@@ -51,7 +52,7 @@ class KnownKeys:
                 guard, attached = self._leases[put.lease]
                 self._leases[put.lease] = guard or txn.compare[:1], attached
                 attached.add(put.key)
-                if len(attached) > AT_ONCE or not txn.compare:
+                if len(attached) > KNOWN_KEYS or not txn.compare:
                     del self._leases[put.lease]
 
     def take(self, lease: int, guard: commands.Guard) -> list[bytes]:
@@ -75,15 +76,21 @@ async def delete_attached_keys(
     """
     for _ in range(TRIES):
         await check_guard(store, guard)
-        attached_keys = await _attached_keys(through, root, lease)
-        for position in range(0, len(attached_keys), AT_ONCE):
-            if not await delete_keys(store, attached_keys[position : position + AT_ONCE], lease, guard):
+        for batch in _batches(await _attached_keys(through, root, lease)):
+            if not await delete_keys(store, batch, lease, guard):
                 break  # the conditions failed, or a key has left the lease: read again
         else:
             return
     raise errors.ConflictError(
         "cannot revoke the lease, because the keys that are attached to it keep changing", hint="try again"
     )
+
+
+def _batches(attached: list[bytes]) -> Iterator[list[bytes]]:
+    """Split keys into the largest batches that one request to etcd can compare and delete."""
+    key_bytes = 2 * (large_values.OPERATION_BYTES + 8 + 2 * max(map(len, attached), default=0))
+    size = min(AT_ONCE, large_values.INLINE_BYTES // key_bytes - 1)
+    return (attached[position : position + size] for position in range(0, len(attached), size))
 
 
 async def delete_keys(store: Store, batch: list[bytes], lease: int, guard: commands.Guard) -> bool:

@@ -80,6 +80,11 @@ class Txn(msgspec.Struct, frozen=True):
     succeeded: bool = False
     responses: tuple[OperationResponse, ...] = ()
 
+    @property
+    def items(self) -> list[Item]:
+        """Return the keys that the transaction's own ranges have read."""
+        return [item for done in self.responses if done.response_range for item in done.response_range.kvs]
+
 
 class Lease(msgspec.Struct, frozen=True):
     header: Header = Header()

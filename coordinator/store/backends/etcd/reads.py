@@ -4,7 +4,9 @@ values.
 Invariant: all results of one scan come from the same revision.
 """
 
+import bisect
 import collections
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -58,6 +60,26 @@ class Reader:
             except errors.ConflictError:  # compacted between the two reads: the value was replaced long ago
                 continue
             return (result.kvs[0], items[0]) if items else (None, None)
+
+    async def get_earlier(self, wanted: Sequence[tuple[bytes, int]]) -> list[port.KeyValue | None]:
+        """Implement `port.External.get_earlier`."""
+        found: list[port.KeyValue | None] = []
+        while page := wanted[len(found) : len(found) + FIRST_PAGE]:
+            try:
+                found += await self._get_page(page)
+            except errors.ConflictError:  # one compacted revision fails the request, and the oldest one is first
+                found += [None] * (bisect.bisect_right(wanted, page[0][1], key=lambda one: one[1]) - len(found))
+        return found
+
+    async def _get_page(self, page: Sequence[tuple[bytes, int]]) -> list[port.KeyValue | None]:
+        queries = [(self._root.to_etcd_key(key), self._root.etcd_revision(revision)) for key, revision in page]
+        request = {"success": [{"request_range": {"key": key, "revision": revision}} for key, revision in queries]}
+        answer = await self._gateway.call(messages.TXN, request, messages.Txn)
+        stored = ((done.response_range or messages.Range()).kvs for done in answer.responses)
+        return [
+            await self.to_key_value(items[0], revision) if items else None
+            for items, (_, revision) in zip(stored, queries, strict=True)
+        ]
 
     async def scan(self, wanted: RangeQuery) -> port.Scan:
         """Read a range of keys from etcd. Raises `ConflictError` if the revision is compacted or in the future. The

@@ -4,7 +4,8 @@ module does no I/O.
 etcd's error codes alone are ambiguous, so the module matches the message texts. Those texts are constants in etcd's
 client library.
 
-Invariant: the outcome is `UNKNOWN` unless it is certain that nothing was executed.
+Invariant: the outcome is `UNKNOWN` unless it is certain that nothing was executed. The only exception is a full
+database, which etcd may report after it has executed the request (see `space.check_rejected`).
 """
 
 import enum
@@ -116,7 +117,8 @@ _HINTS: Final[Mapping[str, str]] = {
 
 
 def classify(refusal: messages.ErrorResponse) -> Classification:
-    if "remote error: tls" in refusal.text:
+    # Any other TLS alert can also end a connection that has already carried the request.
+    if "remote error: tls" in refusal.text and ("certificate" in refusal.text or "handshake" in refusal.text):
         return _OWN_CERTIFICATE
     return _TEXTS.get(refusal.text) or _CODES.get(refusal.grpc_status) or _OTHER
 

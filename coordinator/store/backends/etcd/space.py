@@ -13,7 +13,7 @@ import re
 from typing import Final
 
 from coordinator.store import port
-from coordinator.store.backends.etcd import gateway, keys, members, messages
+from coordinator.store.backends.etcd import gateway, keys, members, messages, transactions
 from tiercast import errors
 
 FRESH_S: Final = 5.0  # the status reuses a measurement for this time
@@ -39,6 +39,29 @@ def parse_metrics(text: bytes) -> port.Space | None:
         used_bytes=gauges[b"mvcc_db_total_size_in_use_in_bytes"],
         quota_bytes=gauges[b"server_quota_backend_bytes"],
     )
+
+
+async def check_rejected(
+    through: gateway.Gateway, full: errors.NoSpaceError, revision: int, record: bytes = b"", session: bytes = b""
+) -> messages.Item:
+    """Find out whether etcd has executed a transaction to which it responded with `full`. etcd executes the
+    transactions that were queued when it reached its quota, and then reports the error for them too.
+
+    `revision` is from before the transaction. `record` is the key for its result, which lasts as long as the key
+    `session`. Return the record if it exists. Otherwise raise `full`, or `UnknownOutcomeError` if there is any doubt.
+    """
+    is_unwritten = False
+    reads = [transactions.range_request(key) for key in (record, session) if key]
+    with contextlib.suppress(errors.TiercastError):
+        guard = transactions.range_request(keys.guard_key(through.access.address.prefix))  # forces a quorum read
+        answer = await through.call(messages.TXN, {"success": [*reads, guard]}, messages.Txn)
+        found = {item.key: item for item in answer.items}
+        if record in found:
+            return found[record]
+        is_unwritten = session in found or answer.header.revision == revision
+    if is_unwritten:
+        raise full
+    raise errors.UnknownOutcomeError("etcd is full, and it is unknown whether it executed the request", hint=full.hint)
 
 
 class CompactionPlan:

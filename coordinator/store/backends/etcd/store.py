@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import functools
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
 
@@ -170,6 +170,9 @@ class EtcdStore:
         except errors.ConflictError:
             raise port.unreadable_revision_error(revision, is_future=False) from None
 
+    async def get_earlier(self, wanted: Sequence[tuple[bytes, int]]) -> list[port.KeyValue | None]:
+        return await (await self.ensure_connected()).reader.get_earlier(wanted)
+
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:
             return await self._retry_on_level_change(lambda: self._commit(txn))
@@ -230,9 +233,17 @@ class EtcdStore:
             )
             parted = msgspec.structs.replace(parted, txn=msgspec.structs.replace(parted.txn, compare=compares))
             request = transactions.encode(parted, opened.ours, attempt, assumptions, premise)
-            with contextlib.suppress(refusals.FutureRevisionError):  # an assumption or another group is false
+            before = self.gateway.revision
+            try:
                 answer = await self.gateway.call(messages.TXN, request, messages.Txn, sending)
                 break
+            except refusals.FutureRevisionError:
+                continue  # an assumption or another group is false
+            except errors.NoSpaceError as full:
+                record = await space.check_rejected(self.gateway, full, before, *_result_keys(txn, opened.root))
+                if premise is not None:
+                    premise.is_pending = False
+                return transactions.recorded_result(record, opened.root)
         else:
             raise errors.BusyError(
                 "the keys of this transaction are being changed too frequently by other clients",
@@ -246,10 +257,11 @@ class EtcdStore:
         succeeded, done = outcome
         operations = txn.success if succeeded else txn.failure
         revision = answer.header.revision
-        responses = [
-            await _convert_operation_response(opened.reader, operation, response, revision)
-            for operation, response in zip(operations, done, strict=True)
-        ]
+        with _outcome_unknown_if(_has_writes(txn)):  # a large value takes a further request
+            responses = [
+                await _convert_operation_response(opened.reader, operation, response, revision)
+                for operation, response in zip(operations, done, strict=True)
+            ]
         return port.TxnResult(succeeded, opened.root.store_revision(revision), tuple(responses))
 
     async def _open_for_write(self) -> administration.StoreHandle:
@@ -359,11 +371,18 @@ class EtcdStore:
         transactions.check_guard(result.kvs, opened.ours)
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
+        await self._open_for_write()
+        await leases.check_guard(self, guard)
+        self._attached.take(lease, guard)
+        await self._send_exactly_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
+
+    async def expire(self, lease: int, guard: commands.Guard) -> None:
         opened = await self._open_for_write()
         known_keys = self._attached.take(lease, guard)
-        if guard and not (known_keys and await leases.delete_keys(self, known_keys, lease, guard)):
+        if not (known_keys and await leases.delete_keys(self, known_keys, lease, guard)):
             await leases.delete_attached_keys(self, self.gateway, opened.root, lease, guard)
-        await self._send_exactly_once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
+        with contextlib.suppress(errors.TiercastError):  # the keys are gone, and etcd expires the empty lease anyway
+            await self.revoke(lease)
 
     @property
     def level(self) -> int:
@@ -531,6 +550,23 @@ class EtcdStore:
 
 def _has_writes(txn: commands.Txn) -> bool:
     return any(not isinstance(one, commands.Range) for one in txn.success + txn.failure)
+
+
+def _result_keys(txn: commands.Txn, root: keys.KeyLayout) -> tuple[bytes, ...]:
+    """Return the etcd keys of a transaction's recorded result and of its session, if it has a request id."""
+    request = txn.request
+    return (root.request_key(request.session, request.number), root.session_key(request.session)) if request else ()
+
+
+@contextlib.contextmanager
+def _outcome_unknown_if(may_have_written: bool) -> Iterator[None]:
+    """Keep a step that follows a write from raising an error which means that nothing was written."""
+    try:
+        yield
+    except errors.TiercastError as error:
+        if not may_have_written:
+            raise
+        raise errors.UnknownOutcomeError(f"the result of the request cannot be read: {error.message}") from error
 
 
 def _put_bytes(txn: commands.Txn) -> int:

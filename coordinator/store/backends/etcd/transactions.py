@@ -312,8 +312,7 @@ def handle_skipped_txn(
         raise premises.ChangedError
     session, record = result[1], result[2]
     if record:
-        revision = location.keys.store_revision(record[0].mod_revision)
-        return port.TxnResult(record[0].value == DONE, revision, repeated=True)
+        return recorded_result(record[0], location.keys)
     if not session:
         raise errors.UnknownOutcomeError(
             "the outcome of the request is unknown, because the store has discarded the client's session"
@@ -321,6 +320,10 @@ def handle_skipped_txn(
     if session[0].value <= encode_request_number(request.number):
         raise premises.ChangedError
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
+
+
+def recorded_result(record: messages.Item, root: keys.KeyLayout) -> port.TxnResult:
+    return port.TxnResult(record.value == DONE, root.store_revision(record.mod_revision), repeated=True)
 
 
 def check_guard(guard: Sequence[messages.Item], location: DataLocation) -> None:

@@ -19,6 +19,12 @@ class ExternalStore(mic_world.Store):
     def advance_watches(self):
         pass
 
+    async def get_earlier(self, wanted):
+        return [next(iter((await self.scan(key, revision=revision)).items), None) for key, revision in wanted]
+
+    async def expire(self, lease, guard):
+        await self.revoke(lease, guard)
+
     async def run_presuming(self, _key, act):
         return await act()
 
