@@ -60,8 +60,9 @@ def _lost_safeguards(old: model.Document, new: model.Document) -> Iterator[str]:
         inside = [one for one in remaining if one.startswith(had) and one not in had]
         exceptions = f" (except for {wording.listing(map(upward_keys.format_key, inside))})" if inside else ""
         yield (
-            f"this change turns off the history of {prefixes}{exceptions}: later changes of those keys cannot be "
-            "reverted, and their history is deleted after 30 days; to keep it, list the prefix in `keys.history`"
+            f"this change turns off the history of {prefixes}{exceptions}: except in a folder with a schema of its "
+            "own, later changes of those keys cannot be reverted, and their history is deleted after 30 days; to keep "
+            "it, list the prefix in `keys.history`"
         )
     if prefixes := lost(published_keys.schemas(old), published_keys.schemas(new)):
         yield (

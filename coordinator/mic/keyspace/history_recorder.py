@@ -73,7 +73,7 @@ class Recorder:
         self.last_deletion = 0
         """No key of a user has been deleted after this revision, inside or outside the prefixes."""
         self.prefixes: tuple[bytes, ...] = ()
-        """The prefixes of `keys.history`. After a change, `reset` must be called before the next write."""
+        """`keys.history` and the owned folders. After a change, `reset` must be called before the next write."""
         self.written = 0
         """The revision of the last transaction that is known to have stored a record."""
         self._revision = 0
@@ -81,9 +81,14 @@ class Recorder:
         """The keys that have not changed since their prefix was listed. Their first change saves these values."""
         self._revocations: dict[int, _Revocation] = {}
 
+    @property
+    def _recorded(self) -> tuple[bytes, ...]:
+        """The schemas of owned folders always have a history."""
+        return keys.KV_SCHEMAS, *self.prefixes
+
     def overlaps(self, start: bytes, end: bytes) -> bool:
         """Return whether the prefixes include a key of a range. The end of a single key's range is empty."""
-        return start.startswith(self.prefixes) or any(start <= prefix < end for prefix in self.prefixes)
+        return start.startswith(self._recorded) or any(start <= prefix < end for prefix in self.prefixes)
 
     def current_entry(self, key: bytes) -> key_history.Entry | None:
         """Return the only entry of a key that has not changed since its prefix was listed."""
@@ -103,7 +108,7 @@ class Recorder:
         for one in operations:
             if isinstance(one, commands.Delete) and (author.is_purge or self.overlaps(one.key, one.end)):
                 ranges.append((one.key, one.end))
-            elif isinstance(one, commands.Put) and one.key.startswith(self.prefixes):
+            elif isinstance(one, commands.Put) and one.key.startswith(self._recorded):
                 if one.lease and self._is_exempt(one, operations, author):
                     continue
                 own, growth = self.record_put(one, author.account, wall)
@@ -172,7 +177,7 @@ class Recorder:
         for _, group in itertools.groupby(events, _REVISION):
             stored, changes = [], []
             for event in group:
-                if event.item.key.startswith(keys.KV):
+                if event.item.key.startswith((keys.KV, keys.KV_SCHEMAS)):
                     changes.append(event)
                 else:
                     stored.append(event.item)
@@ -250,7 +255,7 @@ class Recorder:
 
     def covered(self, scan: port.Scan) -> Iterator[port.KeyValue]:
         """Yield the keys of a scan that lie under the prefixes."""
-        return (item for prefix in self.prefixes for item in with_prefix(scan.items, prefix))
+        return (item for prefix in self._recorded for item in with_prefix(scan.items, prefix))
 
     def reset(self, scan: port.Scan, key_leases: Container[int], wall: float) -> None:
         """Compare the histories with all current keys and records, at the start of a term or after missed events.
@@ -269,7 +274,7 @@ class Recorder:
             finish(self._finish_deletion(store_key, deletion))
         current = {item.key: item for item in self.covered(scan)}
         for key, slots in list(self.index.slots.items()):
-            if key.startswith(self.prefixes):
+            if key.startswith(self._recorded):
                 self._compare(slots, current.pop(key, None), wall)
             elif slots[-1].type is not _Type.GAP:
                 self._add_after(slots[-1], _Type.GAP, wall)
@@ -310,7 +315,8 @@ class Recorder:
         """Remove the histories that have ended long ago with a deletion, or with the removal of their prefix."""
         for slots in [slots for slots in self.index.slots.values() if slots[-1].type is not _Type.PUT]:
             if wall - (last := slots[-1]).time > limits.KV_HISTORY_DELETED_S:
-                self.horizons.note_expiry(self.prefixes, (last.key, last.key + b"\0"), sum(last.place), last.time)
+                key = keys.folder_of_schema(last.key) if last.key.startswith(keys.KV_SCHEMAS) else last.key
+                self.horizons.note_expiry(self.prefixes, (key, key + b"\0"), sum(last.place), last.time)
                 self.index.remove(slots)
         self.horizons.merge_old_purges(self.prefixes, wall)
 
@@ -320,7 +326,7 @@ class Recorder:
             return ()
         slots = self.index.slots[key]
         last, is_whole = slots[count - 1], count == len(slots)
-        if last.step and (key.startswith(self.prefixes) or not is_whole):
+        if last.step and (key.startswith(self._recorded) or not is_whole):
             return slots[: max(count - 2, 0)]
         return slots[: count - 1 if last.type is _PUT and not is_whole else count]
 
@@ -328,7 +334,7 @@ class Recorder:
         """Remove a result of `droppable`. A key that loses all entries is as if its prefix had just been listed."""
         last = slots[-1]
         self.index.remove(slots)
-        if last.type is _PUT and last.key not in self.index.slots and last.key.startswith(self.prefixes):
+        if last.type is _PUT and last.key not in self.index.slots and last.key.startswith(self._recorded):
             self.unrecorded[last.key] = port.KeyValue(
                 last.key, last.entry.value or b"", 0, last.revision, 0, last.lease
             )

@@ -5,24 +5,35 @@ Invariant: a key counts as absent only if the histories prove that it did not ex
 
 import bisect
 import functools
+import itertools
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from coordinator.mic.keyspace import history_index, history_recorder
-from coordinator.mic.state import key_history
-from coordinator.store import port
+from coordinator.mic.state import key_history, keys
+from coordinator.store import commands, port
 from tiercast.common import limits, wording
 
+SKEW_S: Final = 10.0  # between two clocks that count as right
 _Cause, _Type = key_history.Cause, key_history.Type
 
 
+def schema_ranges(bounds: port.KeyRange) -> list[port.KeyRange]:
+    """If a range is a prefix of users' keys, return the range of the schemas of the owned folders within it."""
+    start, end = bounds
+    if not start.startswith(keys.KV) or end != commands.prefix_end(start):
+        return []
+    return [(keys.schema_of_folder(start), commands.prefix_end(keys.schema_of_folder(start)))]
+
+
 class Moment:
-    """A place in the histories of a range of keys, given either by a revision or by a time."""
+    """A place in the histories of a range of keys and of its schemas, given either by a revision or by a time."""
 
     def __init__(
         self, recorder: history_recorder.Recorder, bounds: port.KeyRange, revision: int, time: float | None
     ) -> None:
-        self._recorder, self._bounds, self._time = recorder, bounds, time
-        self.histories = {key: recorder.index.slots[key] for key in recorder.index.keys_in([bounds])}
+        self._recorder, self._ranges, self._time = recorder, [bounds, *schema_ranges(bounds)], time
+        self.histories = {key: recorder.index.slots[key] for key in recorder.index.keys_in(self._ranges)}
         self._listing = recorder.horizons.listing(*bounds)
         self._dropped = recorder.horizons.overlapping(*bounds, _Cause.DROPPED)
         purged = recorder.horizons.overlapping(*bounds, _Cause.PURGED)
@@ -52,7 +63,7 @@ class Moment:
     def describe_obstacle(self) -> str:
         """Return why whole keys may be missing from the histories at this moment, or an empty string."""
         if self._listing is None:
-            return "`keys.history` does not cover all of these keys"
+            return "neither an owned folder nor `keys.history` covers all of these keys"
         for horizon in sorted((self._listing, *self._dropped), key=lambda one: -one.revision):
             if self.place[0] < horizon.revision if self._time is None else self._time < horizon.time:
                 verb = "begins at" if horizon.cause is _Cause.LISTED else "has been dropped up to"
@@ -60,11 +71,25 @@ class Moment:
                 return f"the history {verb} {point}"
         return ""
 
+    def describe_time_jump(self) -> str:
+        """Return a warning if the recorded times run backwards at or after the change that a time has selected."""
+        if self._time is None:
+            return ""
+        recent = (slot for own in self.histories.values() for slot in own[max(self.count_before(own) - 2, 0) :])
+        stamps = sorted((slot.place, slot.time) for slot in recent if not slot.entry.is_late)
+        for (before, earlier), (after, later) in itertools.pairwise(stamps):
+            if after >= self.place and later < earlier - SKEW_S:
+                return (
+                    f"the recorded times run backwards, from {wording.format_time(earlier)} at revision {before[0]} to "
+                    f"{wording.format_time(later)} at revision {after[0]}, so a time may select the wrong change"
+                )
+        return ""
+
     def differences(self) -> Iterator[key_history.Entry]:
         """Yield the state of each key that was different. It is a put, a deletion, or a gap if it is unknown."""
-        start, end = self._bounds
         for key, item in self._recorder.unrecorded.items():
-            if start <= key < end and (item.mod_revision > self.place[0] or key in self.histories):
+            is_inside = any(start <= key < end for start, end in self._ranges)
+            if is_inside and (item.mod_revision > self.place[0] or key in self.histories):
                 yield key_history.Entry(key, _Type.GAP, 0.0)
         for key, slots in self.histories.items():
             count = self.count_before(slots)

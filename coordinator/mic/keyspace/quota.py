@@ -2,18 +2,19 @@
 transactions.
 
 Stored and pending data together never exceed the quota, except through the entries that a deletion adds to a history.
-The histories count towards the quota, and the same watch keeps them current. The configuration does not count.
+The histories and the schemas of owned folders count towards the quota, and the same watch keeps them current. The
+configuration does not count.
 """
 
 import contextlib
 import operator
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 import anyio
 
 from coordinator import effects
-from coordinator.config import upward_keys
-from coordinator.mic.keyspace import attachments, ceilings, history_recorder, server_keys, site_quota
+from coordinator.config import published_keys, upward_keys
+from coordinator.mic.keyspace import attachments, ceilings, history_recorder, owned_folders, server_keys, site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records
 from coordinator.store import port
@@ -36,6 +37,8 @@ class Usage:
         self._store = store
         self._wall: Callable[[], float] = (lambda: 0.0) if clock is None else clock.wall
         self.history = history_recorder.Recorder(term)
+        self.owned = owned_folders.OwnedFolders()
+        self._listed: tuple[bytes, ...] = ()
         self._history_events: list[port.Event] = []
         self._watching: anyio.CancelScope | None = None
         self._external = store if isinstance(store, port.External) else None
@@ -59,12 +62,12 @@ class Usage:
 
     @property
     def total_keys(self) -> int:
-        """The number of keys and history entries, which counts against `quota_keys`."""
-        return len(self._sizes) + self.history.index.entries
+        """The number of keys, schemas and history entries, which counts against `quota_keys`."""
+        return len(self._sizes) + len(self.owned.schemas) + self.history.index.entries
 
     @property
     def total_bytes(self) -> int:
-        return self.size_bytes + self.history.index.size_bytes
+        return self.size_bytes + self.owned.size_bytes + self.history.index.size_bytes
 
     @property
     def quota_bytes(self) -> int:
@@ -106,8 +109,27 @@ class Usage:
             self.of_servers = server_keys.ServerKeys(templates, self._sizes, known)
 
     def keep_history(self, prefixes: tuple[bytes, ...]) -> None:
-        """Set the prefixes that have a history. If they differ, writes wait until all keys have been read again."""
-        if prefixes == self.history.prefixes:
+        """Set the prefixes of `keys.history`."""
+        self._listed = prefixes
+        self._follow_prefixes()
+
+    @contextlib.contextmanager
+    def recording(self, prefix: bytes) -> Iterator[None]:
+        """Keep a folder's history during the commit of its schema, so that the first change has its author too."""
+        self.owned.pending.add(prefix)
+        self._follow_prefixes()
+        try:
+            yield
+        finally:
+            self.owned.pending.discard(prefix)
+            self._follow_prefixes()
+
+    def _recorded_prefixes(self) -> tuple[bytes, ...]:
+        return published_keys.drop_nested_prefixes((*self._listed, *self.owned.prefixes, *self.owned.pending))
+
+    def _follow_prefixes(self) -> None:
+        """If the prefixes that have a history differ, writes wait until all keys have been read again."""
+        if (prefixes := self._recorded_prefixes()) == self.history.prefixes:
             return
         self.history.prefixes = prefixes
         if self.is_counted:
@@ -119,6 +141,16 @@ class Usage:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
         with anyio.fail_after(COUNTED_S):
             await self._wait_until(revision)
+
+    async def catch_up(self, revision: int) -> None:
+        """Wait for the count, and until it includes a write. Raises `NoCoordinatorError` if that takes too long."""
+        await self.wait_until_counted()
+        try:
+            await self.wait_for_revision(revision)
+        except TimeoutError:
+            raise errors.NoCoordinatorError(
+                "the coordinator is still reading the latest changes of keys", hint="try again shortly"
+            ) from None
 
     async def _wait_until(self, revision: int) -> None:
         while self.revision < revision:
@@ -140,18 +172,22 @@ class Usage:
     async def _follow(self, watch: port.Watch) -> None:
         self._history_events = []
         while True:
-            batch = await watch.next()
+            batch, owned = await watch.next(), self.owned.prefixes
             for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
                 if start:
                     self._counting = batch.revision
                     await anyio.sleep(limits.KV_TURN_PAUSE_S)
                 self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
             if batch.reset is not None:
+                self.owned.reset(history_recorder.with_prefix(batch.reset.items, state_keys.KV_SCHEMAS), batch.revision)
+                self.history.prefixes = self._recorded_prefixes()
                 self._reset(batch.reset, await self._read_key_leases(batch.reset))
             elif self._history_events:
                 await self._update_history(batch.revision)
                 self._history_events = []
             self._finish_batch(batch)
+            if self.owned.prefixes is not owned:
+                self._follow_prefixes()
 
     async def _update_history(self, revision: int) -> None:
         steps = self.history.apply(self._history_events, revision, self._wall())
@@ -175,15 +211,16 @@ class Usage:
         return set()
 
     def _count(self, events: Iterable[port.Event]) -> None:
-        recorded = (state_keys.KV_HISTORY, state_keys.KV_PURGED, *self.history.prefixes)
         for event in events:
             key = event.item.key
-            if key.startswith(recorded):
-                is_record = not key.startswith(state_keys.KV)
-                if not (is_record and event.deleted):
+            if not key.startswith(state_keys.KV):
+                if is_schema := key.startswith(state_keys.KV_SCHEMAS):
+                    self.owned.apply(event)
+                if is_schema or not event.deleted:
                     self._history_events.append(event)
-                if is_record:
-                    continue
+                continue
+            if key.startswith(self.history.prefixes):
+                self._history_events.append(event)
             self.attachments.update(event.item)
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
             if new == old:

@@ -119,6 +119,9 @@ class ServerKeys:
         index = bisect.bisect_left(self._sorted_reports, deletion.key)
         return next((one for one in self._sorted_reports[index : index + 1] if one < deletion.end), b"")
 
+    def covers(self, key: bytes) -> bool:
+        return bool(self._matcher.matching_prefix(key))
+
     def reporter(self, key: bytes) -> names.ServerName | None:
         """Return the server that reports a key, if the document lists it."""
         return self.reporters.get(self._matcher.matching_prefix(key))

@@ -7,6 +7,7 @@ of a user's key passes through this module, which adds the records for the key's
 """
 
 import contextlib
+import functools
 import hashlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -23,6 +24,7 @@ from coordinator.mic.keyspace import (
     ack_keys,
     ceilings,
     compactions,
+    fence,
     history_recorder,
     lease_table,
     quiet_ranges,
@@ -99,6 +101,10 @@ class Keyspace:
         self.usage = quota.Usage(store, clock, held.term)
         self.history = self.usage.history
         self.schemas = checking.Schemas()
+        """The schemas of the document."""
+        self.owned = self.usage.owned
+        """The owned folders, which are current after `load_schemas`."""
+        self.fence = fence.Fence(store, self.usage, self._commit_own_put)
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
@@ -149,6 +155,12 @@ class Keyspace:
             self.usage.keep_history(published_keys.history_prefixes(document))
             self.schemas = checking.Schemas(document)
 
+    async def load_schemas(self) -> None:
+        """Bring `schemas` and `owned` up to date. Raises the errors of `Fence.settle`."""
+        self.follow_document()
+        if not self.fence.knows_schemas:
+            await self.fence.settle()
+
     def remember_outboxes(self, templates: tuple[str, ...]) -> None:
         """Set the outboxes that the active document and earlier ones have listed."""
         if templates != self._known_outboxes:
@@ -170,15 +182,21 @@ class Keyspace:
 
         Any other error of the store means that nothing was written.
         """
-        async with self._lock:
-            try:
-                self._slots.acquire_nowait()
-            except anyio.WouldBlock:
-                await self._slots.acquire()
-            try:
-                return await self._commit_with_quota(arguments, request, by_server=by_server)
-            finally:
-                self._slots.release()
+        await self._lock.enter_for(arguments.success + arguments.failure)
+        try:
+            return await self._commit_in_slot(arguments, request, by_server=by_server)
+        finally:
+            self._lock.leave()
+
+    async def _commit_in_slot(self, arguments: Branches, request: str, *, by_server: bool = False) -> port.TxnResult:
+        try:
+            self._slots.acquire_nowait()
+        except anyio.WouldBlock:
+            await self._slots.acquire()
+        try:
+            return await self._commit_with_quota(arguments, request, by_server=by_server)
+        finally:
+            self._slots.release()
 
     def start_put(
         self, put: commands.Put, request: str, on_finished: Callable[[int | None], None], account: str = ""
@@ -213,6 +231,8 @@ class Keyspace:
         def finish(result: "port.TxnResult | None") -> None:  # quoted, so that no request builds the union
             revision = result.revision if result is not None and result.succeeded else 0
             self.started_puts -= 1
+            if result is None:
+                self.fence.note_doubt()
             if revision:
                 self._committed_at = now
                 self.history.written = max(self.history.written, revision) if entries else self.history.written
@@ -234,16 +254,21 @@ class Keyspace:
             servers.check((put,))
         if put.lease:
             self.leases.check_usable(put.lease)
-        if put.key.startswith(self.schemas.prefixes):
-            folder = self.schemas.folder(put.key)
-            if folder.cost(put.key, put.value) > checking.TURN_COST or folder.problem(put.key, put.value, put.lease):
-                raise errors.BusyError("the put needs the check of `commit`")
+        if (
+            not self.fence.knows_schemas
+            or (self._lock.holds and any(hold.blocks((put,)) for hold in self._lock.holds))
+            or (put.key.startswith(self.schemas.prefixes) and not _passes_at_once(self.schemas.folder(put.key), put))
+            or ((schema := self.owned.covering(put.key)) and not _passes_at_once(schema.prepared, put))
+        ):
+            raise errors.BusyError("the put needs the check of `commit`")
 
     async def _check_schemas(self, arguments: Branches) -> None:
-        operations = (*arguments.success, *arguments.failure)
-        puts = ((one.key, one.value, one.lease) for one in operations if isinstance(one, commands.Put))
-        if problems := await schema_problems.find(self.schemas, puts):
-            raise schema_problems.error(problems)
+        """A branch that changes a schema has already been checked, against the new one."""
+        operations = arguments.failure if _changes_schema(arguments) else arguments.success + arguments.failure
+        puts = [(one.key, one.value, one.lease) for one in operations if isinstance(one, commands.Put)]
+        folders = await schema_problems.covering(self.schemas, self.owned, [key for key, _, _ in puts])
+        if folders and (problems := await schema_problems.find(folders, puts)):
+            raise schema_problems.error(problems, folders)
 
     def _record_put(self, put: commands.Put, account: str) -> tuple[tuple[commands.Put, ...], history_recorder.Growth]:
         """Return the entry for a put, and its size. Raises `NoSpaceError` instead of waiting for the count of keys."""
@@ -261,7 +286,45 @@ class Keyspace:
         The context manager yields a function that must be used instead of `commit` inside the block.
         """
         async with self._lock.exclusive():
-            yield self._commit_with_quota
+            yield self._commit_exclusively
+
+    async def _commit_exclusively(self, arguments: Branches) -> port.TxnResult:
+        for hold in self._lock.holds:
+            hold.is_broken |= hold.blocks(arguments.success + arguments.failure)
+        return await self._commit_with_quota(arguments)
+
+    @contextlib.asynccontextmanager
+    async def hold(self, prefix: bytes) -> AsyncIterator[Callable[[Branches, str], Awaitable[port.TxnResult]]]:
+        """Like `exclusive`, but only for the keys with a prefix. The yielded function must write no other keys. Its
+        success branch may end with a change of a schema, against which the caller must have checked that branch.
+        """
+        async with self._lock.hold(prefix) as hold:
+            self.follow_document()
+            await self.fence.settle(every_write=True)
+            yield functools.partial(self._commit_held, hold)
+
+    async def _commit_held(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
+        await self.load_schemas()
+        async with self._lock:
+            condition = commands.compare_absent(keys.TERM) if hold.is_broken else await self.fence.condition()
+            try:
+                result = await self._commit_in_slot(
+                    msgspec.structs.replace(arguments, compare=(condition, *arguments.compare)), request
+                )
+            except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+                self.fence.note_doubt(is_guarded=True)
+                raise
+            changes_schema = result.succeeded and _changes_schema(arguments)
+            if changes_schema or hold.blocks(arguments.success if result.succeeded else arguments.failure):
+                self.fence.note_guarded_write(hold.prefix, result.revision, changes_schema=changes_schema)
+        with contextlib.suppress(errors.TiercastError):  # the transaction is committed, and later writes wait too
+            await self.load_schemas()
+        return result
+
+    async def _commit_own_put(self, put: commands.Put) -> int:
+        if not (result := await self._commit_once((), (put,), ())).succeeded:
+            raise leadership.deposed_error()
+        return result.revision
 
     async def _commit_with_quota(
         self, arguments: Branches, request: str = "", *, by_server: bool = False
@@ -269,16 +332,14 @@ class Keyspace:
         if not by_server and self.server_keys.has_templates:
             self.server_keys.check((*arguments.success, *arguments.failure))
         if self._turn.locked():
-            with anyio.move_on_after(YIELD_S):
-                while self._turn.locked():  # noqa: ASYNC110 the lock has no event
-                    await anyio.sleep(0.002)
+            await self._yield_to_configuration()
         puts = {
             item.key: len(item.value)
             for item in (*arguments.success, *arguments.failure)
-            if isinstance(item, commands.Put) and item.key.startswith(keys.KV)
+            if isinstance(item, commands.Put) and item.key.startswith((keys.KV, keys.KV_SCHEMAS))
         }
-        self.follow_document()
-        if self.schemas.prefixes and not by_server and any(key.startswith(self.schemas.prefixes) for key in puts):
+        await self.load_schemas()
+        if puts and not by_server and (self.schemas.prefixes or self.owned.prefixes):
             await self._check_schemas(arguments)
         if not self.usage.is_counted:
             await self.usage.wait_until_counted()
@@ -297,9 +358,17 @@ class Keyspace:
                 raise leadership.deposed_error()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
             self._committed_at = self._clock.monotonic()
+        except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+            self.fence.note_doubt()
+            raise
         finally:
             self.usage.release(reservation)
         return result if arguments is original else self._without_history(result, original, arguments)
+
+    async def _yield_to_configuration(self) -> None:
+        with anyio.move_on_after(YIELD_S):
+            while self._turn.locked():  # noqa: ASYNC110 the lock has no event
+                await anyio.sleep(0.002)
 
     def _with_history(self, arguments: Branches, *, is_repeatable: bool) -> tuple[Branches, history_recorder.Growth]:
         """Return a transaction with the records for the histories of its keys, and the space that they need."""
@@ -509,6 +578,16 @@ def _fingerprint(arguments: Branches) -> bytes:
     return arguments.fingerprint or digests.transaction(
         commands.Txn(arguments.compare, arguments.success, arguments.failure)
     )
+
+
+def _changes_schema(arguments: Branches) -> bool:
+    return any(one.key.startswith(keys.KV_SCHEMAS) for one in arguments.success[-1:])
+
+
+def _passes_at_once(folder: checking.Folder | None, put: commands.Put) -> bool:
+    if folder is None or folder.cost(put.key, put.value) > checking.TURN_COST:
+        return False
+    return not folder.problem(put.key, put.value, put.lease)
 
 
 def _leases(arguments: Branches) -> list[int]:

@@ -22,7 +22,6 @@ from tiercast.common import limits, wording
 GATHER_S: Final = 0.1  # between small batches of writes, so that frequent changes share a transaction
 AGAIN_S: Final = 1.0
 CLEANUP_S: Final = 3600.0
-SKEW_S: Final = 10.0  # by which a caller's clock may be ahead when it asks for the present
 
 _LOG = logs.Log("mic")
 
@@ -38,7 +37,8 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
     item = await ctx.store.get(key)
     await _catch_up(space, 0 if item is None or not key.startswith(keys.KV) else item.mod_revision)
     limit = min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
-    selected = [one for one in recorder.index.slots if one.startswith(key)] if request.prefix else [key]
+    prefixes = (key, keys.schema_of_folder(key)) if key.startswith(keys.KV) else (key,)
+    selected = [one for one in recorder.index.slots if one.startswith(prefixes)] if request.prefix else [key]
     access.charge(len(selected))
     slots = recorder.index.newest(selected, limit + 1, before)
     page = _fitting(slots[:limit])
@@ -65,7 +65,7 @@ async def read_past(ctx: context.RequestContext, caller: context.Caller, request
         raise errors.UsageError("the request must have either a revision or a time")
     if request.revision > (current := (await ctx.store.scan(keys.LEASE, limit=1)).revision):
         raise errors.UsageError(f"revision {request.revision} does not exist yet (the store is at {current})")
-    if time is not None and time > ctx.clock.wall() + SKEW_S:
+    if time is not None and time > ctx.clock.wall() + history_rewind.SKEW_S:
         now = wording.format_time(ctx.clock.wall())
         raise errors.UsageError(f"{wording.format_time(time)} is in the future (the time is {now})")
     await _catch_up(access.space)
@@ -73,32 +73,36 @@ async def read_past(ctx: context.RequestContext, caller: context.Caller, request
     moment = history_rewind.Moment(access.space.history, bounds, request.revision, time)
     access.charge(len(moment.histories))
     entries, size_bytes, obstacle = [], 0, moment.describe_obstacle()
+    schemas: list[kv.SchemaChange] = []
     for entry in moment.differences():
         size_bytes += len(entry.key) + len(entry.value or b"") + operations.EVENT_BYTES
         if size_bytes > limits.KV_PAGE_BYTES:
             raise errors.TooLargeError(
                 "too much has changed since then for one transaction", hint="revert one folder at a time"
             )
-        entries.append(_to_api_entry(entry, request.encoding))
+        if not entry.key.startswith(keys.KV_SCHEMAS):
+            entries.append(_to_api_entry(entry, request.encoding))
+        elif entry.type is key_history.Type.GAP:
+            folder = key_access.format_key(keys.folder_of_schema(entry.key).removeprefix(keys.KV))
+            obstacle = obstacle or f"the history does not show the earlier schema of {folder}"
+        else:
+            text = (entry.value or b"").decode() or None
+            schemas.append(kv.SchemaChange(prefix=keys.folder_of_schema(entry.key).decode(), text=text))
     purged = (max(one.start, key).decode(errors="backslashreplace") for one in moment.later_purges)
     return kv.Past(
         revision=moment.place[0],
         entries=tuple(entries),
         obstacle=obstacle,
         purged=tuple(itertools.islice(purged, limits.KV_PAGE_KEYS)),
+        schemas=tuple(schemas) or msgspec.UNSET,
+        time_warning=moment.describe_time_jump() or msgspec.UNSET,
     )
 
 
 async def _catch_up(space: transactions.Keyspace, revision: int = 0) -> None:
     """Wait until the histories include every finished write, and the change of a key at `revision`."""
-    space.follow_document()
-    await space.usage.wait_until_counted()
-    try:
-        await space.usage.wait_for_revision(max(revision, space.history.written))
-    except TimeoutError:
-        raise errors.NoCoordinatorError(
-            "the coordinator is still reading the latest changes of keys", hint="try again shortly"
-        ) from None
+    await space.load_schemas()
+    await space.usage.catch_up(max(revision, space.history.written))
 
 
 def _mod_revision(recorder: history_recorder.Recorder, key: bytes, item: port.KeyValue | None) -> int:
@@ -133,9 +137,11 @@ def _parse_cursor(text: str) -> history_index.Slot | None:
 
 
 def _to_api_entry(entry: key_history.Entry, encoding: kv.Encoding) -> kv.HistoryEntry:
-    item = key_access.to_api_item(port.KeyValue(entry.key, entry.value or b"", 0, 0, 0), encoding=encoding)
+    is_schema = entry.key.startswith(keys.KV_SCHEMAS)
+    key = keys.folder_of_schema(entry.key) if is_schema else entry.key
+    item = key_access.to_api_item(port.KeyValue(key, entry.value or b"", 0, 0, 0), encoding=encoding)
     return kv.HistoryEntry(
-        type=entry.type.value,
+        type="schema" if is_schema and entry.type is not key_history.Type.GAP else entry.type.value,
         key=item.key,
         value=item.value,
         encoding=item.encoding,
@@ -218,8 +224,6 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
         return None
     space.follow_document()
     await space.usage.wait_until_counted()
-    if not space.history.prefixes and not space.history.index.entries:
-        return None
     upkeep, now = ctx.component(_Upkeep), ctx.clock.monotonic()
     if now >= upkeep.next_cleanup:
         upkeep.next_cleanup = now + CLEANUP_S

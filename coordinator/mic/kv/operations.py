@@ -13,8 +13,9 @@ import anyio
 import msgspec
 
 from coordinator import effects
+from coordinator.config import published_keys
 from coordinator.mic.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
-from coordinator.mic.kv import acks, key_leases, previous_values, replay
+from coordinator.mic.kv import acks, guarded, key_leases, previous_values, replay
 from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
@@ -310,10 +311,13 @@ async def _watch_response(
 
 
 async def usage(ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing) -> kv_types.Usage:
-    space = Access(ctx, caller).space
-    space.follow_document()
-    counted = space.usage
+    access = Access(ctx, caller)
+    space, counted = access.space, access.space.usage
+    await space.load_schemas()
     await counted.wait_until_counted()
+    # The names of other teams' folders are not public, unlike the document.
+    owned = published_keys.intersection(space.owned.prefixes, access.rights.prefixes(writes=False))
+    recorded = published_keys.drop_nested_prefixes((*published_keys.history_prefixes(ctx.state.document), *owned))
     return kv_types.Usage(
         revision=counted.revision,
         keys=counted.keys,
@@ -322,11 +326,12 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
         quota_bytes=counted.quota_bytes,
         server_prefixes=space.server_keys.templates.both,
         former_outboxes=space.server_keys.former,
-        history_prefixes=tuple(prefix.decode() for prefix in space.history.prefixes),
+        history_prefixes=tuple(prefix.decode() for prefix in recorded),
         history_entries=space.history.index.entries,
         history_bytes=space.history.index.size_bytes,
-        schema_prefixes=tuple(prefix.decode() for prefix in space.schemas.prefixes),
+        schema_prefixes=tuple(prefix.decode() for prefix in dict.fromkeys((*space.schemas.prefixes, *owned))),
         txn_conditions=limits.KV_TXN_CONDITIONS,
+        guarded_keys=limits.KV_CHECKED_KEYS,
     )
 
 
@@ -366,10 +371,16 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         tuple(_operation(access, item, arguments.encoding) for item in arguments.failure),
         author=history_recorder.Author(access.holder, registrations),
     )
-    check(branches)
+    if arguments.schema is not msgspec.UNSET:
+        access.charge(guarded.SCHEMA_COST)
+    check(branches, may_be_empty=arguments.schema is not msgspec.UNSET)
     await check_leases_and_deletes(access, branches)
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
-    result = await key_leases.commit(ctx, caller, arguments, branches, request)
+    if arguments.folder is msgspec.UNSET and arguments.schema is msgspec.UNSET:
+        result = await key_leases.commit(ctx, caller, arguments, branches, request)
+    else:
+        access.charge(min(arguments.folder.count, limits.KV_CHECKED_KEYS) if arguments.folder else 0)
+        result = await guarded.commit(ctx, caller, arguments, branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
     results = result.responses
     if result.repeated and request:
@@ -388,7 +399,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     )
 
 
-def check(branches: transactions.Branches) -> None:
+def check(branches: transactions.Branches, *, may_be_empty: bool = False) -> None:
     """Check a transaction against the size limits. Raises `TooLargeError` if it exceeds one, and `UsageError` if
     it has no operations.
     """
@@ -402,7 +413,7 @@ def check(branches: transactions.Branches) -> None:
         ):
             if count > limit:
                 raise errors.TooLargeError(f"too many {noun} in one transaction: {count} (limit {limit})")
-    if not operations:
+    if not operations and not may_be_empty:
         raise errors.UsageError(
             "the transaction contains no operations",
             hint="add an operation to the list `success` or `failure`",

@@ -1,35 +1,51 @@
-"""Checks keys against their schemas without writing them. No stored value is read."""
+"""Lists the schemas of keys, and checks keys against them without writing anything."""
 
-import anyio.lowlevel
+import functools
+
+import anyio.to_thread
 import msgspec
 
-from coordinator.mic.keyspace import key_access, schema_problems
-from coordinator.mic.kv import operations
+from coordinator.mic.keyspace import key_access, owned_folders, schema_problems
+from coordinator.mic.kv import guarded, operations
 from coordinator.mic.request import context
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import limits
 
 
+class _Checks:
+    def __init__(self) -> None:
+        self.turns: dict[str, anyio.Lock] = {}
+        """Each account runs one check at a time, because every busy thread slows down the event loop."""
+
+
 async def check(ctx: context.RequestContext, caller: context.Caller, request: kv.Check) -> kv.Checked:
-    """Return the problems of a folder's keys. Raises `NotAllowedError` unless the caller may read the folder."""
+    """Return the problems of a folder's keys. Raises `NotAllowedError` unless the caller may read the folder, and
+    `UsageError` if the request has a schema that the folder cannot get.
+    """
     access = operations.Access(ctx, caller)
-    prefix = access.prefix(request.prefix, "", writes=False)
+    prefix, space = access.prefix(request.prefix, "", writes=False), access.space
     if not prefix.endswith(b"/"):
         raise errors.UsageError("the prefix must end with a slash")
     if len(request.values) > limits.KV_CHECKED_KEYS:
         raise errors.TooLargeError(f"too many keys to check: {len(request.values)} (limit {limits.KV_CHECKED_KEYS})")
-    access.charge(len(request.values))
-    access.space.follow_document()
-    schemas = access.space.schemas
+    access.charge(len(request.values) + (guarded.SCHEMA_COST if request.schema else 0))
     values = {key_access.full_prefix(prefix + name.encode()): text.encode() for name, text in request.values.items()}
-    problems = await schema_problems.find(schemas, ((key, value, 0) for key, value in values.items()))
-    for own in () if problems or request.partial else schemas.prefixes:
-        folder = max(own, prefix, key=len)
-        inside = {key: value for key, value in values.items() if key.startswith(own)}
-        if inside or prefix.startswith(own):
-            problems += schemas.folder(own).problems_across_keys(folder, inside)
-            await anyio.lowlevel.checkpoint()
+    async with ctx.component(_Checks).turns.setdefault(caller.name, anyio.Lock()):
+        change = await guarded.parse_change(request.schema, prefix) if request.schema else guarded.Change(b"", None)
+        await space.load_schemas()
+        folders = await schema_problems.covering(space.schemas, space.owned, [prefix, *values], without=change.prefix)
+        problems = []
+        if change.schema is not None:
+            space.owned.check_room(change.prefix, space.server_keys.templates)
+            folders.append(new := await change.schema.prepare())
+            stored = await guarded.read_folder(space.store, change.prefix) if change.is_needed(space.owned) else ()
+            problems = await anyio.to_thread.run_sync(list, schema_problems.stored_secrets(new, stored))
+        if folders and not problems:
+            find = functools.partial(
+                schema_problems.of_folder, folders, prefix, values, is_complete=not request.partial
+            )
+            problems = await anyio.to_thread.run_sync(find)
     return kv.Checked(problems=tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems))
 
 
@@ -38,13 +54,16 @@ async def list_schemas(
 ) -> kv.FolderSchemas:
     """Return the schemas at, above and below a prefix. Raises `NotAllowedError` unless the caller may read it."""
     access = operations.Access(ctx, caller)
-    key = access.prefix(request.key, "", writes=False)
-    access.space.follow_document()
-    schemas = access.space.schemas
-    return kv.FolderSchemas(
-        schemas=tuple(
-            kv.FolderSchema(prefix=prefix.decode(), text=msgspec.json.encode(schemas.written(prefix)).decode())
-            for prefix in schemas.prefixes
-            if key.startswith(prefix) or prefix.startswith(key)
-        )
+    key, space = access.prefix(request.key, "", writes=False), access.space
+    await space.load_schemas()
+    found = [
+        kv.FolderSchema(prefix=one.prefix.decode(), text=one.text.decode(), owned=True)
+        for one in space.owned.overlapping(key)
+    ]
+    found += (
+        kv.FolderSchema(prefix=prefix.decode(), text=msgspec.json.encode(space.schemas.written(prefix)).decode())
+        for prefix in space.schemas.prefixes
+        if owned_folders.overlap(key, prefix)
     )
+    access.charge(sum(len(one.text) for one in found) // operations.EVENT_BYTES)
+    return kv.FolderSchemas(schemas=tuple(found))

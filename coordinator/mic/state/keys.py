@@ -76,8 +76,12 @@ KV_HISTORY = b"/kv-history/"
 """The histories of users' keys, which no user can read as keys. Releases before 0.8.0 ignore these keys."""
 KV_PURGED = b"/kv-purged"
 """An empty key whose revision is that of the last purge. Releases before 0.9.0 ignore this key."""
+KV_SCHEMAS = b"/kv-schemas/"
+"""The schema of each owned folder, as JSON. Releases before 0.10.0 ignore these keys."""
+KV_FENCE = b"/kv-fence"
+"""An empty key that is written to settle unknown outcomes. Releases before 0.10.0 ignore this key."""
 KV_AND_HISTORY = b"/kv"
-"""The common prefix of the three above, with which one watch gets a change together with its record."""
+"""The common prefix of the five above, with which one watch gets a change together with its record."""
 KV_LEASES = b"/private/kv-leases/"
 KV_LEASE_CLOCK = b"/private/kv-lease-clock"
 """The last checkpoint of the lease clock. Releases before 0.8.0 ignore this key."""
@@ -94,6 +98,14 @@ VOTES = b"/private/votes/"
 
 NOWHERE = "-"
 """The site name that is used for servers without a site."""
+
+
+def schema_of_folder(prefix: bytes) -> bytes:
+    return KV_SCHEMAS + prefix.removeprefix(KV)
+
+
+def folder_of_schema(key: bytes) -> bytes:
+    return KV + key.removeprefix(KV_SCHEMAS)
 
 
 def revision_record_key(revision: int) -> bytes:

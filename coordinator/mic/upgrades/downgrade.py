@@ -13,10 +13,12 @@ from coordinator.config import (
     receivers,
     release_labels,
     rollout_settings,
+    upward_keys,
 )
 from coordinator.config.rules import versions
 from coordinator.domains import accounts, scopes, sso
 from coordinator.mic.config import kept_source, known_versions
+from coordinator.mic.keyspace import owned_folders
 from coordinator.mic.request import context, oldest_revisions
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.rollout.planning import guards
@@ -53,6 +55,8 @@ async def find_obstacles(
         )
         obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
     warnings = [warning async for warning in _lost_feature_warnings(ctx, protocol)]
+    if protocol < features.OWNED_FOLDERS.since:
+        warnings += [warning async for warning in _lost_settings_warnings(ctx)]
     view = ctx.convergence
     if offline := [one for one in restart_status.waiting_for_windows(ctx) if not view.facts[one].links]:
         listed = wording.listing(sorted(view.targets[one].name for one in offline))
@@ -158,12 +162,12 @@ def _roles_by_unreadable_feature(
     return result
 
 
-async def _accounts_with_deploy_scope(ctx: context.RequestContext) -> list[str]:
+async def _accounts_with_scope(ctx: context.RequestContext, area: str) -> list[str]:
     """Return the accounts that have such a token, and the groups of single sign-on that are mapped to the scope."""
     settings, wall = await sso.load(ctx.store) or sso.Settings(), ctx.clock.wall()
     holders = [(one.name, one.scopes) for one in await accounts.tokens_of(ctx.store) if not one.is_expired(wall)]
     holders += ((f"the group {group}", grant.scopes) for group, grant in settings.groups.items())
-    return sorted({name for name, own in holders if scopes.deployed_applications(own)})
+    return sorted({name for name, own in holders if any(scope.area == area for scope in own)})
 
 
 async def _newest_uncompilable_revision(ctx: context.RequestContext, protocol: int) -> int:
@@ -177,6 +181,17 @@ async def _newest_uncompilable_revision(ctx: context.RequestContext, protocol: i
     return 0
 
 
+async def _lost_settings_warnings(ctx: context.RequestContext) -> AsyncIterator[str]:
+    if folders := list(map(upward_keys.format_key, await owned_folders.read_prefixes(ctx.store))):
+        yield (
+            "the release ignores the own schemas of these folders, so it neither checks their keys nor keeps their "
+            f"history, unless the document says so: {wording.listing(folders, len(folders))}"
+        )
+    for area, loss in ((scopes.SCHEMA, "set a schema"), (scopes.REVEAL, "read secrets")):
+        if holders := wording.listing(await _accounts_with_scope(ctx, area)):
+            yield f"the release ignores the scope `{area}`, so the tokens of {holders} can no longer {loss}"
+
+
 async def _lost_feature_warnings(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
     if revision := await _newest_uncompilable_revision(ctx, protocol):
         yield (
@@ -187,7 +202,7 @@ async def _lost_feature_warnings(ctx: context.RequestContext, protocol: int) -> 
         yield "the release sends no notifications, and rejects a document with the section `notify`"
     if protocol < features.UPLINK.since and bandwidth.uplink_bytes_per_s(ctx.state.document):
         yield "the release ignores the `uplink` of the master site, and rejects a document with that key"
-    if protocol < features.GRANTS.since and (teams := await _accounts_with_deploy_scope(ctx)):
+    if protocol < features.GRANTS.since and (teams := await _accounts_with_scope(ctx, scopes.DEPLOY)):
         yield f"the release ignores the scope `deploy`, so the tokens of {wording.listing(teams)} can no longer deploy"
     if protocol >= features.WINDOW.since:
         return

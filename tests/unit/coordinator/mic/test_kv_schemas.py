@@ -59,6 +59,7 @@ async def test_a_transaction_with_one_invalid_put_writes_nothing():
 async def test_the_shortcut_for_single_puts_declines_an_invalid_value():
     async with checked() as world:
         space = world.served.ctx.kv
+        await space.load_schemas()
         space._check_put(commands.put(b"/kv/shop/port", b"8080"))
         with pytest.raises(errors.TiercastError):
             space._check_put(commands.put(b"/kv/shop/port", b"808O"))
