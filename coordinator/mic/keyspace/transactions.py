@@ -97,7 +97,7 @@ class Keyspace:
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
         """The same object as `store` if a member of the store runs in this process, and None otherwise."""
-        self._is_external = isinstance(store, port.External)
+        self.external = store if isinstance(store, port.External) else None
         self.usage = quota.Usage(store, clock, held.term)
         self.history = self.usage.history
         self.schemas = checking.Schemas()
@@ -405,14 +405,14 @@ class Keyspace:
         In etcd, the condition would cost a request and still not be atomic. A deposed coordinator therefore gets a
         lease there, which expires unused, because the transaction that would attach the first key fails.
         """
-        guard = () if self._is_external else (self._leadership.guard,)
+        guard = () if self.external else (self._leadership.guard,)
         return await self._await_as_leader(self.store.grant(ttl_s, guard))
 
     def known_lease(self, lease: int) -> records.UserLease | None:
         """Return a record of a user's lease if that spares a request to etcd. The lease may have just ended, so the
         caller's next command must fail in that case.
         """
-        return self.leases.record(lease) if self._is_external else None
+        return self.leases.record(lease) if self.external else None
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
@@ -429,7 +429,8 @@ class Keyspace:
                 if account and self.history.prefixes:
                     await self.usage.wait_until_counted()
                     stack.enter_context(self.history.revoking(lease, account, self._clock.wall()))
-                await self._await_as_leader(self.store.revoke(lease, (self._leadership.guard,)))
+                end = self.store.revoke if account or self.external is None else self.external.expire
+                await self._await_as_leader(end(lease, (self._leadership.guard,)))
 
     async def _await_as_leader(self, act: Awaitable[T]) -> T:
         try:
@@ -516,7 +517,7 @@ class Keyspace:
             for attempt in range(leadership.TRIES):
                 if not self._leadership.left_s:
                     raise self._failure_error(doubtful=attempt > 0)
-                settled = 0 if self._is_external and number % SETTLE_EVERY else min(self._in_flight)
+                settled = 0 if self.external and number % SETTLE_EVERY else min(self._in_flight)
                 try:
                     return await self.store.commit(commands.Txn(*parts, commands.RequestId(session, number, settled)))
                 except errors.UnknownOutcomeError:

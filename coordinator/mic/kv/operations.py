@@ -215,7 +215,8 @@ class Feed:
         self._prefix = self._exact or access.prefix(request.key, request.encoding, writes=False)
         self._next_revision, self._wants_previous = request.revision, request.previous
         self._watch: port.Watch | None = None
-        self._space = access.space
+        self._space, store = access.space, access.space.store
+        self._external = store if request.previous and isinstance(store, port.External) else None
         self._space.ceilings.watches.acquire(access.holder)
 
     async def next(
@@ -250,7 +251,8 @@ class Feed:
     ) -> kv_types.Watched:
         previous: list[port.KeyValue | None] = []
         if self._wants_previous:
-            if not (previous := await previous_values.read(self._access.scan, self._prefix, events, EVENTS)):
+            previous = await previous_values.read(self._access.scan, self._prefix, events, EVENTS, self._external)
+            if not previous:
                 return kv_types.Watched(revision=events[0].item.mod_revision, reset=True)
             if len(previous) < len(events):
                 events, revision = events[: len(previous)], events[len(previous) - 1].item.mod_revision
