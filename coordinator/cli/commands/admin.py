@@ -264,8 +264,8 @@ def token() -> None:
     multiple=True,
     metavar="SCOPE",
     help=(
-        "Limit the token to a scope such as cfg, cfg:r, kv:app/:rw, deploy:shop, people:operator "
-        "or audit. Can be repeated."
+        "Limit the token to a scope such as cfg, cfg:r, kv:app/:rw, schema:app/, reveal:app/, deploy:shop, "
+        "people:operator or audit. Can be repeated."
     ),
 )
 @click.option("--note", default="", help="Store a note, which the `list` command shows.")
@@ -295,8 +295,8 @@ def create(  # noqa: PLR0913 one parameter per option
 ) -> int:
     """Create an API token for the account NAME or for your own account.
 
-    The token is printed only once. With the scope deploy:APPLICATION, a missing account NAME is added as a service
-    account with the role viewer.
+    The token is printed only once. With the scope deploy:APPLICATION, schema:PREFIX or reveal:PREFIX, a missing account
+    NAME is added as a service account.
     """
     console = session.current()
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
