@@ -68,6 +68,7 @@ class Renderer:
         self._console, self._source, self._options = console, source, options
         self._outputs = [(pair, self._open_output(pair)) for pair in options.pairs]
         self._warnings: tuple[str, ...] = ()
+        self._printed: tuple[str, ...] = ()
         self._empty_prefixes: frozenset[str] = frozenset()
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
@@ -173,10 +174,11 @@ class Renderer:
 
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
-        for warning in warnings:
-            if warning not in self._warnings:
+        printed = (*warnings, *dict.fromkeys(one for result in results for one in result.ambiguities))
+        for warning in printed:
+            if warning not in self._printed:
                 self._console.message(f"warning: {warning}")
-        self._warnings = warnings
+        self._warnings, self._printed = warnings, printed
         if warnings and self._options.is_strict:
             raise _StrictError("nothing was replaced, because --strict permits no warning")
 
