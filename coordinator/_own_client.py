@@ -12,6 +12,24 @@ _ROOT = __file__.rsplit(os.sep, 2)[0]
 FOLDER = f"{_ROOT}{os.sep}tiercast"
 
 
+def _is_own_process() -> bool:
+    """Return whether this process was started as Tiercast's command or as one of its modules."""
+    first, *arguments = sys.argv or [""]
+    if first in {"-m", "-c"}:  # `sys.argv` does not name the module or the code yet
+        started = "".join(sys.orig_argv[-len(arguments) - 1 :][:1])
+        return started.partition(".")[0] in {"nodeagent", "coordinator"} or "from coordinator.cli." in started
+    return first.rpartition(os.sep)[2] == "tiercast"
+
+
+IS_OWN_PROCESS = _is_own_process()
+"""Tells the package `tiercast` not to load the client. Unlike an environment variable, this does not reach programs."""
+
+
+def finish_loading() -> None:
+    """Load the client before a user's code runs in this process, because that code may fork or drop privileges."""
+    getattr(sys.modules.get("tiercast"), "_load_client", lambda: None)()
+
+
 def is_installed() -> bool:
     """Return whether the package exists. Uninstalling the distribution `tiercast-client` removes it."""
     return os.access(f"{FOLDER}{os.sep}__init__.py", os.F_OK)

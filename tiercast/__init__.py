@@ -3,11 +3,15 @@
 `Client` sends requests to the coordinator. `Local` reads the published keys and the configuration from the server
 on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
 
-The server is built on the subpackages, so the public names are loaded on first use: a worker process that needs only
-`tiercast.errors` does not load the client. This package never imports `coordinator`.
+Importing this package loads the whole client, so that a program can then fork or drop its privileges. Only Tiercast's
+own processes, which are built on the subpackages, load the public names on first use. This package never imports
+`coordinator`.
 """
 
+import contextlib
 import importlib
+import os
+import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -75,3 +79,17 @@ if not TYPE_CHECKING:  # a type checker would otherwise accept every name
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+def _load_client() -> None:
+    for name in __all__:
+        getattr(sys.modules[__name__], name)
+    importlib.import_module("encodings.idna")  # Python would load it for the first host name
+    contexts = importlib.import_module("tiercast.connection.contexts")
+    with contextlib.suppress(Exception):  # the client reports what is wrong with the file
+        if (path := contexts.path(os.environ)).is_file():
+            contexts.parsed(path.read_bytes())  # loads PyYAML, but only for a file that a person has written
+
+
+if not getattr(sys.modules.get("coordinator._own_client"), "IS_OWN_PROCESS", False):
+    _load_client()

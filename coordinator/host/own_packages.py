@@ -7,6 +7,8 @@ built-in one stays available under the prefix `builtin:`.
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from coordinator import _own_client
+
 if TYPE_CHECKING:
     import importlib.metadata
 
@@ -17,6 +19,12 @@ _PACKAGES: Final = ("coordinator", "nodeagent", "bench")
 def is_builtin(point: "importlib.metadata.EntryPoint") -> bool:
     """Return whether an entry point belongs to Tiercast."""
     return point.module.partition(".")[0] in _PACKAGES
+
+
+def prepare_for(*modules: str) -> None:
+    """Prepare this process to run the code of these modules, if any of them belongs to a user."""
+    if any(module.partition(".")[0] not in _PACKAGES for module in modules):
+        _own_client.finish_loading()
 
 
 def find(

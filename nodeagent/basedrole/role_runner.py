@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.config import long_stops, secret_references
-from coordinator.host import logs
+from coordinator.host import logs, own_packages
 from coordinator.support import masking
 from nodeagent.basedrole import events
 from nodeagent.supervision import machine_errors, role_errors
@@ -221,7 +221,9 @@ class RoleRunner:
 
     async def _start(self, wanted: events.DesiredRole) -> events.RoleInput:
         params = self._params(wanted)
-        instance = self._around.catalogue[wanted.type].load()()
+        kind = self._around.catalogue[wanted.type]
+        own_packages.prepare_for(kind.load.__module__, kind.params.__module__)
+        instance = kind.load()()
         life = RoleInstance(instance, wanted.drain_timeout_s)
         hooks = Hooks(
             view=self._around.view,

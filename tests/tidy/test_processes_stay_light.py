@@ -12,6 +12,7 @@ from tests.tidy import tree
 HEAVY = ("pydantic", "yaml", "aiohttp")
 PROBE = """
 import importlib, sys
+sys.argv[0] = "tiercast"  # in a user's program, the import of any module loads the client
 heavy = sys.argv[1].split(",")
 for module in sys.argv[2:]:
     importlib.import_module(module)

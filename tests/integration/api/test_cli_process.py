@@ -154,6 +154,7 @@ async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, ne
 def test_a_deferred_module_is_imported_on_first_use():
     program = """
 import sys
+sys.argv[0] = "tiercast"
 from coordinator.cli import deferred
 deferred.install()
 import difflib

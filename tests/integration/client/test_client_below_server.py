@@ -1,6 +1,8 @@
 """The full package in a fresh interpreter: what importing the client does, and how the server finds the client."""
 
 import os
+import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -38,7 +40,6 @@ def test_importing_the_client_changes_nothing_in_the_interpreter():
         def state(): return list(sys.meta_path), list(sys.path_hooks), list(sys.path), dict(vars(builtins))
         before, modules = state(), dict(sys.modules)
         import tiercast
-        assert set(sys.modules) - set(modules) - sys.stdlib_module_names == {"tiercast"}
         from tiercast import *
         from tiercast import aio, testing
         assert state() == before
@@ -61,10 +62,51 @@ def test_the_package_lists_its_names_and_has_its_modules_as_attributes():
     """)
 
 
-def test_a_worker_process_does_not_load_the_client():
-    loaded = output("import sys, nodeagent.main.node; print(*sys.modules)").split()
+@pytest.mark.parametrize(
+    "start",
+    [
+        ("-m", "nodeagent", "--help"),
+        ("-m", "coordinator.artifacts.worker"),
+        (str(pathlib.Path(sys.executable).with_name("tiercast")), "--version"),
+    ],
+)
+def test_an_own_process_does_not_load_the_client(start):
+    done = subprocess.run([sys.executable, "-vP", *start], input="", capture_output=True, text=True, check=False)
+    loaded = re.findall(r"^import '(.+)' #", done.stderr, re.MULTILINE)
     assert "tiercast.errors" in loaded
     assert not {"tiercast.client", "tiercast.transport", "tiercast.connection.https"}.intersection(loaded)
+
+
+def test_a_worker_process_loads_the_client_only_for_a_role_type_of_the_user():
+    output("""if True:
+        import sys
+        sys.argv[0] = "tiercast"
+        import nodeagent.main.node
+        from coordinator.host import own_packages, role_types
+        for kind in role_types.load().values():
+            own_packages.prepare_for(kind.load.__module__, kind.params.__module__)
+        assert not {"tiercast.client", "tiercast.transport", "tiercast.connection.https"}.intersection(sys.modules)
+        own_packages.prepare_for("shop.roles")
+        assert "tiercast.client" in sys.modules
+    """)
+
+
+def test_a_contexts_file_in_yaml_needs_no_later_import(tmp_path):
+    file = tmp_path / "contexts.yaml"
+    file.write_text("current: a\ncontexts:\n  a: {servers: ['https://127.0.0.1:1'], token: t}\n")
+    file.chmod(0o600)
+    code = "import sys, tiercast; before = set(sys.modules); tiercast.Client(); assert set(sys.modules) == before"
+    output(code, TIERCAST_CONTEXT_FILE=str(file))
+
+
+@pytest.mark.parametrize("first", ["tiercast", "coordinator.role", "nodeagent"])
+def test_naming_the_public_names_imports_nothing(first):
+    output(f"""if True:
+        import sys, {first}, tiercast
+        before = set(sys.modules)
+        from tiercast import *
+        assert set(sys.modules) == before
+    """)
 
 
 def test_the_moved_modules_that_a_release_documented_work_without_a_warning():

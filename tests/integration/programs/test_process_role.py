@@ -376,7 +376,8 @@ async def test_an_unknown_type_is_refused(tmp_path: pathlib.Path) -> None:
 
 def test_a_worker_node_imports_nothing_heavy() -> None:
     script = (
-        "import sys; from nodeagent.basedrole import host; from coordinator.host import catalogue; from "
+        "import sys; sys.argv[0] = 'tiercast'\n"
+        "from nodeagent.basedrole import host; from coordinator.host import catalogue; from "
         "nodeagent.roles import process, greeter\n"
         "print(sorted({'pydantic', 'yaml', 'aiohttp', 'pysyncobj'} & set(sys.modules)))"
     )
