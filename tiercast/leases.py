@@ -54,13 +54,20 @@ class Lease:
     still counts when it succeeds, and an attempt that hangs delays no other.
     """
 
+    _in_foreground = False
+    rejection: errors.TiercastError | None = None
+    """Why the lease has been lost before its time, if a renewal has found that out."""
+
     def __init__(self, api: transport.Transport, ttl_s: float) -> None:
         runtimes.run(self._grant(api, ttl_s))
 
     @classmethod
-    async def grant(cls, api: transport.Transport, ttl_s: float) -> Self:
-        """Create a lease through the runtime of `api`."""
+    async def grant(cls, api: transport.Transport, ttl_s: float, *, in_foreground: bool = False) -> Self:
+        """Create a lease through the runtime of `api`. With `in_foreground`, a failed revocation is repeated by the
+        caller's thread or not at all, so that nothing is left to do when a command exits.
+        """
         lease = cls.__new__(cls)
+        lease._in_foreground = in_foreground
         await lease._grant(api, ttl_s)
         return lease
 
@@ -114,6 +121,11 @@ class Lease:
             self._ended.set()
         return not self._ended.is_set()
 
+    @property
+    def left_s(self) -> float:
+        """The time until the lease may expire unless it is renewed. A suspension of the machine counts."""
+        return max(0.0, self._until - _now())
+
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until the lease is lost or revoked. Returns False if `timeout` seconds pass first."""
         deadline = math.inf if timeout is None else _now() + timeout
@@ -145,10 +157,15 @@ class Lease:
             self._stops_renewing.set()
         threads.join_before_fork(self._thread)
         threads.join_before_fork(self._renewal)
-        if failure is not None and transport.is_temporary(failure) and _now() < self._until:
-            self._revoke_in_background(delays_exit=True)
-        elif failure is not None:
+        if failure is None:
+            return
+        has_no_time = self._in_foreground and runtimes.time_left_s(runtime) < math.inf
+        if has_no_time or not transport.is_temporary(failure) or _now() >= self._until:
             self._give_up_revoking(failure.message)
+        elif self._in_foreground:
+            self._keep_revoking()
+        else:
+            self._revoke_in_background(delays_exit=True)
 
     async def _request_revocation(self, runtime: runtimes.Runtime, attempt: int) -> errors.TiercastError | None:
         """Make one attempt, and return its error unless the lease is gone."""
@@ -160,7 +177,9 @@ class Lease:
         return None
 
     def _revoke_in_background(self, *, delays_exit: bool) -> None:
-        if threads.start(f"revocation {self.id}", self._keep_revoking, delays_exit=delays_exit) is None:
+        if self._in_foreground:
+            self._give_up_revoking("the request was interrupted")
+        elif threads.start(f"revocation {self.id}", self._keep_revoking, delays_exit=delays_exit) is None:
             self._give_up_revoking("no thread can be started for further attempts")
 
     def _keep_revoking(self) -> None:
@@ -222,14 +241,17 @@ class Lease:
                     self._until, self._took_s = sent + self.ttl_s, _now() - sent
             if self._guarded is not None and _now() >= self._check_due:
                 if not exists(api, *self._guarded):
-                    self._ended.set()
-                    self._stops_renewing.set()
+                    self._lose(errors.ConflictError("the lock's key was deleted"))
                 self._check_due = sent + self.ttl_s / RENEWALS
-        except _FINAL:
-            self._ended.set()
-            self._stops_renewing.set()
+        except _FINAL as error:
+            self._lose(error)
         except errors.TiercastError:
             pass  # the next attempt is already planned
+
+    def _lose(self, rejection: errors.TiercastError) -> None:
+        self.rejection = self.rejection or rejection
+        self._ended.set()
+        self._stops_renewing.set()
 
     def __enter__(self) -> Self:
         return self
@@ -250,6 +272,8 @@ class Lock:
     """A distributed lock that clients acquire in the order in which they requested it. `tiercast kv lock` and
     `etcdctl lock` use the same locks. The lock is not reentrant. With a `limit` above 1, it is a semaphore.
     """
+
+    _in_foreground = False  # see `Lease.grant`
 
     def __init__(
         self,
@@ -310,8 +334,9 @@ class Lock:
         try:
             await self._wait_in_queue(self._api.on(limited), cancelled)
         except BaseException:
+            can_wait = self._in_foreground and self._timeout is None
             with contextlib.suppress(runtimes.Interrupted):  # a thread continues
-                await self.leave(runtimes.Limited(runtime, time_limits.LEAVE_S))
+                await self.leave(runtime if can_wait else runtimes.Limited(runtime, time_limits.LEAVE_S))
             raise
         self._is_acquired = True
 
@@ -342,9 +367,10 @@ class Lock:
                 return False
             up_to_own, revision = await key_requests.read_queue(api.send, self._name, self.revision + 1)
             queued = [item for item in up_to_own if item.create_revision < self.revision]
-            self._report_obstacle(key_requests.describe_obstacle(self._name, queued))
             wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
-            if key_requests.is_turn(self._name, queued, self._limit):
+            is_turn = key_requests.is_turn(self._name, queued, self._limit)
+            self._on_queue([] if is_turn else queued)
+            if is_turn:
                 own = (self.revision, self._lease and self._lease.id)
                 if any((item.create_revision, item.lease) == own for item in up_to_own):
                     return self._lease is not None and self._lease.alive
@@ -361,13 +387,18 @@ class Lock:
                 elif is_first:
                     return self._lease is not None and self._lease.alive
         except errors.TiercastError as error:
+            self._on_error(error)
             if not transport.is_temporary(error) or _now() + transport.PAUSE_S >= deadline:
                 raise
             await api.pause()
         return False
 
-    def _report_obstacle(self, obstacle: str) -> None:
+    def _on_error(self, error: errors.TiercastError) -> None:
+        """Let a subclass see each failed attempt."""
+
+    def _on_queue(self, ahead: list[kv.Item]) -> None:
         """Log other keys that block the lock, because a caller without a timeout would wait for ever in silence."""
+        obstacle = key_requests.describe_obstacle(self._name, ahead)
         if obstacle and obstacle != self._obstacle:
             _LOG.warning("%s", obstacle)
         self._obstacle = obstacle
@@ -390,7 +421,7 @@ class Lock:
     async def _join(self, api: transport.Transport) -> bool:
         """Join the lock's queue. Return False if an outage has outlasted the new lease."""
         await self.leave(api.runtime)
-        lease = await Lease.grant(api, self._ttl_s)
+        lease = await Lease.grant(api, self._ttl_s, in_foreground=self._in_foreground)
         self.key = key_requests.queue_key(self._name, lease.id, self._limit)
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())

@@ -81,7 +81,7 @@ def _reject_cached(answer: api_client.Answer) -> api_client.Answer:
 class Transport:
     """An API client that retries temporary failures for `retry_s` seconds."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 released as positional parameters
         self,
         client: api_client.Client,
         retry_s: float,
@@ -89,8 +89,11 @@ class Transport:
         skip: int = 0,
         runtime: runtimes.Runtime = runtimes.BLOCKING,
         channel: direct.Channel | None = None,
+        *,
+        is_patient: bool = False,
     ) -> None:
-        self.channel = channel
+        """`is_patient` leaves the retries of a refused connection to `client`, as in the command line."""
+        self.channel, self._is_patient = channel, is_patient
         self.runtime = runtime
         self._skip = skip
         self._client = client
@@ -114,7 +117,15 @@ class Transport:
 
     def on(self, runtime: runtimes.Runtime) -> "Transport":
         """Return a transport with the same connections whose coroutines wait through `runtime`."""
-        return Transport(self._client, self._retry_s, self._response_s, self._skip, runtime, self.channel)
+        return Transport(
+            self._client,
+            self._retry_s,
+            self._response_s,
+            self._skip,
+            runtime,
+            self.channel,
+            is_patient=self._is_patient,
+        )
 
     def close(self) -> None:
         """Close the idle connections."""
@@ -131,7 +142,8 @@ class Transport:
         """Send a request once, with the errors of `api_client.Client`."""
         if isinstance(self._client, https.HttpsClient):
             return await self._client.send(self.runtime, ask)
-        return self._client.call(ask)
+        limit_s = min(ask.limit_s, runtimes.time_left_s(self.runtime))
+        return self._client.call(msgspec.structs.replace(ask, limit_s=limit_s))
 
     async def call_directly(self, request: direct_requests.Request, timeout_s: float) -> api_client.Answer | None:
         """Send a request over the direct connection. Return None if there is no such connection, the coordinator is
@@ -191,7 +203,7 @@ class Transport:
         return answer or await self._attempt_https(to_ask(), timeout_s)
 
     async def _attempt_https(self, ask: api_client.Ask, timeout_s: float) -> api_client.Answer:
-        ask = msgspec.structs.replace(ask, patient=False, timeout_s=timeout_s, skip=self._skip)
+        ask = msgspec.structs.replace(ask, patient=self._is_patient, timeout_s=timeout_s, skip=self._skip)
         return _reject_cached(await self.attempt(ask))
 
     async def send(self, ask: api_client.Ask, call: sessions.Call | None = None) -> api_client.Answer:

@@ -49,6 +49,15 @@ def stat(pid: int | str) -> Stat | None:
     return Stat(int(text.split(b" ", 1)[0]), fields[0].decode(), int(fields[1]), int(fields[3]), int(fields[19]))
 
 
+def handles_signal(pid: int, number: int) -> bool:
+    """Return whether a process blocks, ignores or catches one of the signals 1 to 31, or no longer exists."""
+    try:
+        fields = (PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return any(int(mask) >> (number - 1) & 1 for mask in fields[29:32])
+
+
 def memory_bytes(pid: int, page_bytes: int) -> int | None:
     """Return the resident memory of a process (the second field of /proc/<pid>/statm), or None if the process
     does not exist.

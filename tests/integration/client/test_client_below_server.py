@@ -93,7 +93,7 @@ def test_a_worker_process_loads_the_client_only_for_a_role_type_of_the_user():
 
 def test_a_contexts_file_in_yaml_needs_no_later_import(tmp_path):
     file = tmp_path / "contexts.yaml"
-    file.write_text("current: a\ncontexts:\n  a: {servers: ['https://127.0.0.1:1'], token: t}\n")
+    file.write_text("current: a\ncontexts:\n  a: {server: 'https://127.0.0.1:1', token: t}\n")
     file.chmod(0o600)
     code = "import sys, tiercast; before = set(sys.modules); tiercast.Client(); assert set(sys.modules) == before"
     output(code, TIERCAST_CONTEXT_FILE=str(file))

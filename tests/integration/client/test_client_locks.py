@@ -105,8 +105,8 @@ def test_a_lock_is_acquired_although_its_first_lease_ends_before_the_key_is_writ
     """An outage that begins between the two requests can outlast the lease."""
     client, grant, granted, held = system.client(), leases.Lease.grant, [], []
 
-    async def grant_and_lose_the_first(api, ttl_s):
-        granted.append(lease := await grant(api, ttl_s))
+    async def grant_and_lose_the_first(api, ttl_s, **options):
+        granted.append(lease := await grant(api, ttl_s, **options))
         if len(granted) == 1:
             await lease.end(api.runtime)
         return lease

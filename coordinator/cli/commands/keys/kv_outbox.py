@@ -8,6 +8,7 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -20,6 +21,9 @@ from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import durations, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket, taking
+
+if TYPE_CHECKING:
+    from tiercast import leases
 
 
 def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:
@@ -150,7 +154,8 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
     consumer = taking.Consumer(
         console.client(), prefix, lambda: console.random.token(16), follow=follow, now=console.clock.monotonic
     )
-    lease = kv_lock.Lease(console, ttl)
+    click.get_current_context().with_resource(kv_programs.printing_client_log(console))
+    lease = kv_lock.grant_lease(console, ttl)
     try:
         with kv_programs.exit_on_signals(), watchdog.kill_marked_on_death() as mark:
             while not consumer.has_ended:
@@ -178,12 +183,12 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
     return first_code
 
 
-def _shut_down_consumer(console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease) -> None:
+def _shut_down_consumer(console: session.Session, consumer: taking.Consumer, lease: leases.Lease) -> None:
     """Report what the consumer has done just before it stops, and release its claim."""
-    if (request := consumer.last_request(lease.number)) is not None:
+    if (request := consumer.last_request(lease.id)) is not None:
         with contextlib.suppress(errors.TiercastError):
             console.client().call(msgspec.structs.replace(request, patient=False))
-    lease.end()
+    lease.revoke()
 
 
 def _summarise(console: session.Session, consumer: taking.Consumer, count: int) -> None:
@@ -194,34 +199,33 @@ def _summarise(console: session.Session, consumer: taking.Consumer, count: int) 
 
 
 def _take_next_entry(
-    console: session.Session, consumer: taking.Consumer, lease: kv_lock.Lease, *, follow: bool
-) -> tuple[kv.Taken, kv_lock.Lease]:
+    console: session.Session, consumer: taking.Consumer, lease: leases.Lease, *, follow: bool
+) -> tuple[kv.Taken, leases.Lease]:
     """Ask for the next entry, and return it with a lease that has enough time left to process it."""
-    interval_s = lease.ttl_s / kv_lock.RENEWALS
     try:
-        taken = consumer.next(lease.number, interval_s)
-        if console.clock.monotonic() > lease.renewed_at + interval_s:
-            lease.renew()
-        return (taken if console.clock.monotonic() < lease.until - interval_s else kv.Taken()), lease
+        taken = consumer.next(lease.id, lease.ttl_s / kv_lock.RENEWALS)
+        if kv_lock.wait_for_reserve(lease):
+            return taken, lease
     except errors.TiercastError as error:
         code = api_client.code_of(error)
         if code in errors.RECOVERABLE and follow:
             console.progress(f"{error.message}; retrying")
             console.sleep(kv_requests.AGAIN_S)
             return kv.Taken(), lease
-        if code != errors.NotFoundError.code and not isinstance(error, kv_lock.LostError):
+        if code != errors.NotFoundError.code:
             raise
-    return kv.Taken(), kv_lock.Lease(console, lease.ttl_s)
+    lease.revoke()
+    return kv.Taken(), kv_lock.grant_lease(console, lease.ttl_s)
 
 
 def _process(
-    console: session.Session, item: kv.Item, entry_id: str, lease: kv_lock.Lease, mark: int
+    console: session.Session, item: kv.Item, entry_id: str, lease: leases.Lease, mark: int
 ) -> kv_lock.CommandResult:
     variables = {"TIERCAST_ENTRY_ID": entry_id, "TIERCAST_KEY": os.fsdecode(key_requests.key_bytes(item))}
-    with tempfile.TemporaryFile() as value:  # writing to a pipe could block the renewal of the lease
+    with tempfile.TemporaryFile() as value:  # writing to a pipe could block the checks of the lease
         value.write(item.data)
         value.seek(0)
-        return kv_lock.run(
+        return kv_lock.run_with_lease(
             console,
             lease,
             f"the claim on {wording.escape_line_breaks(item.name)}",

@@ -23,6 +23,8 @@ from tiercast.common import wording
 from tiercast.connection import key_requests
 
 SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
+RELAYED = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGQUIT, signal.SIGWINCH, signal.SIGTTIN, signal.SIGTTOU)
+"""The signals with which servers such as nginx and gunicorn are controlled. None of them counts as a stop."""
 
 
 class Command(click.Command):
@@ -75,7 +77,8 @@ def start_forwarding_signals(
     starting: "contextlib.AbstractContextManager[user_command.UserCommand]", *, terminal: bool
 ) -> Iterator[tuple["user_command.UserCommand", list[int]]]:
     """Start the user's command, and forward SIGTERM, SIGHUP and SIGINT to it, including those that arrive while it
-    starts. Yields the command, and a list to which each received signal is appended.
+    starts. Yields the command, and a list to which each of these signals is appended. The `RELAYED` signals are
+    forwarded too.
 
     SIGHUP goes only to the command's main process, which may treat it as a request to reload. On a terminal, SIGINT
     is not forwarded, because the terminal already sends Ctrl-C to the whole process group.
@@ -88,6 +91,9 @@ def start_forwarding_signals(
         if command is None:
             early.append(number)
             return
+        if number in RELAYED:
+            command.relay(number, missed_terminal=number in early)
+            return
         received.append(number)
         command.stopping = True
         if number == signal.SIGHUP:
@@ -95,10 +101,11 @@ def start_forwarding_signals(
         elif number != signal.SIGINT or not terminal or number in early:
             command.send_signal(number)
 
-    with _signal_handler(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT), starting as started:
+    with _signal_handler(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT, *RELAYED), starting as started:
         command = started
         for number in early:
             forward(number)
+        early.clear()
         yield command, received
 
 
@@ -107,6 +114,28 @@ def forward_signals(command: "user_command.UserCommand", *, terminal: bool) -> I
     """Like `start_forwarding_signals`, for a command that is already running. Earlier releases offered this form."""
     with start_forwarding_signals(contextlib.nullcontext(command), terminal=terminal) as (_, received):
         yield received
+
+
+def ignoring_relayed_signals() -> contextlib.AbstractContextManager[None]:
+    """Survive the `RELAYED` signals between two runs of a program. Unlike SIG_IGN, this is not inherited."""
+    return _signal_handler(lambda *_: None, *RELAYED)
+
+
+@contextlib.contextmanager
+def printing_client_log(console: session.Session, prefix: str = "") -> Iterator[None]:
+    """Print the warnings of the Python client as the command's own."""
+    import logging  # noqa: PLC0415 the frequent commands load this module, but not the client
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            console.message(prefix + wording.escape_line_breaks(record.getMessage()))
+
+    logger, handler = logging.getLogger("tiercast"), Handler(logging.WARNING)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
 
 
 @contextlib.contextmanager

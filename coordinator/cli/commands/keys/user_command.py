@@ -58,6 +58,19 @@ class UserCommand:
         self.stopping = True
         self._send(self._members(), number)
 
+    def relay(self, number: int, *, missed_terminal: bool = False) -> None:
+        """Pass a signal on to the main process only, unless the terminal has sent it to the whole process group."""
+        pid = self.process.pid
+        if number in {signal.SIGQUIT, signal.SIGWINCH} and not missed_terminal and _shares_foreground(pid):
+            return
+        is_suspended = number in {signal.SIGTTIN, signal.SIGTTOU} and not procfs.handles_signal(pid, number)
+        with contextlib.suppress(PermissionError):
+            self.process.send_signal(number)
+        if is_suspended and self.process.returncode is None:  # the shell resumes a job only if this process stops too
+            handler = signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+            signal.signal(number, handler)
+
     def wait(self, timeout_s: float | None = None) -> int:
         """Wait for the command to exit, stop the processes that it left behind, and return the command's exit
         status.
@@ -118,6 +131,15 @@ class UserCommand:
             if stat.pid not in self._other_children and (daemons or stat.session == session)
         ]
         return process_tree.descendants([os.getpid()], processes)
+
+
+def _shares_foreground(pid: int) -> bool:
+    """Return whether this process and another one are both in the foreground of the controlling terminal."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123 a device
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp() == os.getpgid(pid)
+    except OSError:
+        return False
 
 
 @contextlib.contextmanager

@@ -7,15 +7,17 @@ import json
 import os
 import pathlib
 import signal
+import subprocess
 import sys
+import termios
 from typing import Any
 
 import pytest
 
 from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.host import procfs
-from tests.support import terminal
-from tiercast import errors
+from tests.support import conditions, terminal
+from tiercast import errors, leases
 from tiercast.api import base, kv
 from tiercast.common import limits
 
@@ -160,7 +162,8 @@ def test_the_processes_that_a_command_started_are_stopped_with_it(cli, tmp_path,
     assert running == (False, not signalled)
 
 
-def test_a_release_is_repeated_until_it_succeeds_or_the_lease_expires(cli):
+def test_a_release_is_repeated_until_it_succeeds_or_the_lease_expires(cli, monkeypatch):
+    monkeypatch.setattr(leases, "time", cli.clock)
     outage, ended = base.Problem("no_coordinator", "no coordinator responds"), kv.Ended(lease=7)
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(OWN,))}
     cli.system.answers[Verb.KV_REVOKE] = [outage, outage, ended]
@@ -178,8 +181,9 @@ def test_the_timeout_of_a_lock_also_ends_the_wait_during_an_outage(cli):
     cli.system.answers |= {Verb.KV_TXN: PUT} | dict.fromkeys((Verb.KV_GET, Verb.KV_KEEPALIVE, Verb.KV_REVOKE), outage)
     done = cli.run("kv", "lock", "job", "--timeout", "3s", "--", "true")
     assert (done.exit, "could not release" in done.stderr) == (6, True)
-    assert cli.clock.now < 4
-    assert all(ask.limit_s < 4 for ask in cli.system.asks)
+    waiting = [ask for ask in cli.system.asks if not ask.path.endswith("/keepalive")]  # other threads send those
+    assert all(ask.limit_s < 4 for ask in waiting)
+    assert [verb for verb, _ in cli.system.requests].count(Verb.KV_REVOKE) == 1
 
 
 @pytest.mark.parametrize("verb", [Verb.KV_GRANT, Verb.KV_TXN])
@@ -197,7 +201,7 @@ def test_a_command_with_a_limit_runs_once_any_holder_has_left(cli):
     cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: queue, Verb.KV_WATCH: left}
     done = cli.run("kv", "lock", "job", "--limit", "2", *script("raise SystemExit(7)"))
     assert (done.exit, "position 1" in done.stderr) == (7, True)
-    assert cli.system.request(Verb.KV_TXN).success[0].key == "job/limit=2/7"
+    assert cli.system.request(Verb.KV_TXN).success[0].key == coded(b"job/limit=2/7")
     cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=50, items=(first, own))
     for options in (("--limit", "3"), ()):
         assert cli.run("kv", "lock", "job", *options, "--", "true").exit == 4
@@ -221,6 +225,29 @@ def test_a_command_is_ended_once_its_lock_is_lost(cli: terminal.Terminal) -> Non
     assert (done.exit, "the lock's key was deleted" in done.stderr) == (4, True)
     assert cli.run("kv", "lock", "job").exit == 64
     assert cli.run("kv", "lock", "job", "--ttl", "2s", "--", "true").exit == 64
+
+
+def test_a_command_is_killed_as_soon_as_a_suspended_machine_resumes_after_the_ttl(cli, tmp_path, monkeypatch):
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(OWN,))}
+    started, now = tmp_path / "started", leases._now
+    monkeypatch.setattr(leases, "_now", lambda: now() + 3600 * started.exists())
+    done = cli.run("kv", "lock", "job", "--ttl", "20m", "--", "sh", "-c", f"trap '' TERM; : >{started}; sleep 600")
+    assert (done.exit, "no coordinator renewed its lease in time" in done.stderr) == (4, True)
+
+
+@pytest.mark.parametrize("command", [("lock", "job"), ("lock", "job", "--timeout", "0s"), ("take", "sales/")])
+def test_without_a_server_at_the_start_the_exit_code_is_8(cli, command):
+    cli.system.answers[Verb.KV_GRANT] = errors.UnreachableError("connection refused")
+    assert cli.run("kv", *command, "--", "true").exit == 8
+    assert [ask.patient for ask in cli.system.asks] == [True]
+
+
+def test_ctrl_c_while_waiting_leaves_the_queue(cli):
+    older = Item(key="/kv/job/3", create_revision=40, lease=3)
+    cli.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
+    cli.system.answers[Verb.KV_WATCH] = KeyboardInterrupt()
+    assert cli.run("kv", "lock", "job", "--", "false").exit == 130
+    assert cli.system.requests[-1][0] == Verb.KV_REVOKE
 
 
 # --- conditions -------------------------------------------------------------------------------------------------------
@@ -341,3 +368,60 @@ def test_a_signal_that_arrives_while_a_command_starts_is_forwarded(monkeypatch):
     starting = user_command.start(["sleep", "600"], os.environ)
     with kv_programs.start_forwarding_signals(starting, terminal=False) as (command, received):
         assert (command.wait(), received) == (-signal.SIGTERM, [signal.SIGTERM])
+
+
+COUNTING = """if True:
+    import os, signal, subprocess, sys
+    number = int(sys.argv[1])
+    child = subprocess.Popen(["sleep", "600"])
+    signal.pthread_sigmask(signal.SIG_BLOCK, {number})
+    os.kill(os.getppid(), number)
+    sender = signal.sigwaitinfo({number}).si_pid
+    is_untouched = child.poll() is None
+    child.kill()
+    sys.exit(7 if is_untouched and sender == os.getppid() else 1)
+"""
+
+
+@pytest.mark.parametrize("number", kv_programs.RELAYED, ids=lambda number: number.name)
+def test_a_control_signal_reaches_only_the_main_process_and_is_no_stop(number, monkeypatch):
+    monkeypatch.setattr(user_command, "_shares_foreground", lambda _pid: False)  # pytest may run on a terminal
+    starting = user_command.start([sys.executable, "-S", "-c", COUNTING, str(number.value)], os.environ)
+    with kv_programs.start_forwarding_signals(starting, terminal=False) as (command, received):
+        assert (command.wait(), received, command.stopping) == (7, [], False)
+
+
+ON_A_TERMINAL = """if True:
+    import fcntl, os, sys, termios
+    from coordinator.cli.commands.keys import kv_programs, user_command
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+    starting = user_command.start([sys.executable, "-S", "-c", sys.argv[1]], os.environ)
+    with kv_programs.start_forwarding_signals(starting, terminal=True) as (command, _):
+        print("wrapper", flush=True)
+        sys.exit(command.wait())
+"""
+LISTENING = """if True:
+    import signal
+    numbers = {signal.SIGQUIT, signal.SIGWINCH, signal.SIGTTIN}
+    signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    print("program", flush=True)
+    for _ in range(3):
+        print(signal.Signals(signal.sigwait(numbers)).name, flush=True)
+    print(len(signal.sigpending()))
+"""
+
+
+def test_a_signal_from_the_terminal_arrives_once():
+    keyboard, device = os.openpty()
+    argv = [sys.executable, "-c", ON_A_TERMINAL, LISTENING]
+    with subprocess.Popen(argv, stdin=device, stdout=subprocess.PIPE, text=True, start_new_session=True) as wrapper:
+        assert {wrapper.stdout.readline(), wrapper.stdout.readline()} == {"wrapper\n", "program\n"}
+        with conditions.frozen(wrapper.pid):  # a copy from the wrapper could otherwise merge with the original
+            os.write(keyboard, b"\x1c")
+            assert wrapper.stdout.readline() == "SIGQUIT\n"
+            termios.tcsetwinsize(keyboard, (40, 100))
+            assert wrapper.stdout.readline() == "SIGWINCH\n"
+        wrapper.send_signal(signal.SIGTTIN)
+        assert (wrapper.stdout.read().split(), wrapper.wait()) == (["SIGTTIN", "0"], 0)
+    os.close(keyboard)
+    os.close(device)
