@@ -31,6 +31,7 @@ from tiercast import (
     outcome,
     registrations,
     settings_models,
+    settings_sources,
     transactions,
     transport,
     watches,
@@ -299,10 +300,14 @@ class Client:
         *,
         cache: str | os.PathLike[str] | None = None,
         on_change: Callable[[_T], object] | None = None,
+        secrets: str | None = None,
+        ignore_unknown: bool = False,
     ) -> live_settings.Settings[_T]:
         """The asyncio form of `tiercast.Client.settings`. `on_change` runs in the event loop, and may be `async`."""
         owner = self.blocking
-        settings = live_settings.Settings(owner, lambda: owner._api, prefix, settings_models.Model(model), cache)
+        converter = settings_models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
+        source = settings_sources.Store(lambda: owner._api, prefix, secrets)
+        settings = live_settings.Settings(owner, source, converter, cache)
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings
 
@@ -357,7 +362,7 @@ class Local:
         self.blocking = local.Local(directory)
 
     def close(self) -> None:
-        """End the watches of this client."""
+        """End the watches and the settings of this client."""
         self.blocking.close()
 
     async def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
@@ -365,6 +370,20 @@ class Local:
 
     async def get(self, key: str) -> kv.Item | None:
         return next(iter((await self.read(key)).items), None)
+
+    async def settings(
+        self,
+        prefix: str,
+        model: type[_T],
+        *,
+        cache: str | os.PathLike[str] | None = None,
+        on_change: Callable[[_T], object] | None = None,
+        ignore_unknown: bool = False,
+    ) -> live_settings.Settings[_T]:
+        """The asyncio form of `tiercast.Local.settings`. `on_change` runs in the event loop, and may be `async`."""
+        settings = local.create_settings(self.blocking, prefix, model, cache, ignore_unknown=ignore_unknown)
+        await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
+        return settings
 
     async def services(self, template: str = "") -> service_messages.ServiceList:
         with local_socket.converting_errors():

@@ -14,6 +14,8 @@ from tiercast import (
     outcome,
     registrations,
     settings_models,
+    settings_reports,
+    settings_sources,
     transactions,
     transport,
     watches,
@@ -64,7 +66,7 @@ class Client:
                 "close(watches=True) to end them without this warning",
                 "1 watch" if count == 1 else f"{count} watches",
             )
-        self._api.close()
+        settings_reports.after_last_reports(self, self._api.close)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -138,14 +140,21 @@ class Client:
         *,
         cache: str | os.PathLike[str] | None = None,
         on_change: Callable[[_M], object] | None = None,
+        secrets: str | None = None,
+        ignore_unknown: bool = False,
     ) -> live_settings.Settings[_M]:
         """Read a folder of keys as a dataclass, a msgspec struct or a pydantic model, and keep the result's `current`
         up to date. After an invalid change and during an outage, `current` keeps the last valid settings.
 
         The file `cache` keeps those settings for the next start. Without a usable cache, the call raises the error of
         the outage, or `InvalidSettingsError`. A background thread calls `on_change` with the settings after a change.
+
+        The secrets in the folder `secrets` fill the fields of the same names, and are never cached. With
+        `ignore_unknown`, a model that forbids unknown fields does not get the keys for which it has no field.
         """
-        settings = live_settings.Settings(self, lambda: self._api, prefix, settings_models.Model(model), cache)
+        converter = settings_models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
+        source = settings_sources.Store(lambda: self._api, prefix, secrets)
+        settings = live_settings.Settings(self, source, converter, cache)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings
 

@@ -21,6 +21,7 @@ _LEASE_PATH = re.compile(rf"{key_requests.KV}/leases/(\d{{1,19}})/(keepalive|rev
 _LEASE_VERBS = {"keepalive": base.Verb.KV_KEEPALIVE, "revoke": base.Verb.KV_REVOKE}
 _KEYS, _WATCH = f"{key_requests.KV}/keys?", f"{key_requests.KV}/watch?"
 _TXN, _GRANT = f"{key_requests.KV}/txn", f"{key_requests.KV}/leases"
+ACK = f"{key_requests.KV}/ack"
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -90,6 +91,8 @@ def _translate_change(ask: api_client.Ask) -> Request | None:
     if ask.path == _TXN and len(ask.body) + len(key) <= frames.BODY_BYTES:
         txn = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kv.Txn), request=key)
         return Request(base.Verb.KV_TXN, msgspec.json.encode(txn), key)
+    if ask.path == ACK:
+        return Request(base.Verb.KV_ACK, ask.body)
     if ask.path == _GRANT:
         return Request(base.Verb.KV_GRANT, msgspec.json.encode(msgspec.json.decode(ask.body, type=kv.Grant)), key)
     if match := _LEASE_PATH.fullmatch(ask.path):

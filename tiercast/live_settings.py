@@ -5,65 +5,66 @@ Invariants:
 - The settings are always those of one store revision, at which they were valid. One assignment replaces them, so
   neither a reader nor a fork sees a part of a change.
 - Whenever the settings may differ from the store, `error` says why, and the reason has been logged.
+- The value of a secret stays in memory, and is part of no message.
 """
 
 import contextlib
+import functools
 import inspect
 import logging
 import math
 import os
 import pathlib
-import tempfile
+import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar
 
 import msgspec
 
-from tiercast import errors, settings_models, transactions, transport, watches
-from tiercast.api import kv
-from tiercast.common import key_names, key_tree, redaction, wording
-from tiercast.connection import key_requests
+from tiercast import errors, settings_cache, settings_models, settings_reports, settings_sources, transport
+from tiercast.common import key_tree, limits, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
 
 READ_S = 3.0  # the longest wait for the store if other valid settings are at hand
 POLL_S = 1.0  # between the reads of a process that cannot keep a thread running
 RETRY_S = 5.0  # after a failed read of such a process, and after a rejected watch
+WORKER_S = 1.0  # a forked child that lives this long counts as a worker, even if it has not read the settings
 
 _M = TypeVar("_M")
-_Texts = dict[str, str | None]
-"""The values by their names in the folder. None stands for a value that is not UTF-8."""
+_M_co = TypeVar("_M_co", covariant=True)
 _LOG = logging.getLogger("tiercast")
-_with_callbacks: "weakref.WeakSet[Settings[Any]]" = weakref.WeakSet()
+_started: "weakref.WeakSet[Settings[Any]]" = weakref.WeakSet()
 
 
-class _Cache(msgspec.Struct, frozen=True):
-    prefix: str
-    revision: int
-    keys: _Texts
+class Converter(Protocol[_M_co]):
+    """Gives a folder's keys their meaning. The names are relative to the folder."""
+
+    def uses(self, name: str) -> bool:
+        """Return whether a key has any effect, which may be a rejection."""
+
+    def declares(self, name: str) -> bool:
+        """Return whether the program is known to expect a key."""
+
+    def convert(self, texts: Mapping[str, str]) -> _M_co:
+        """Return the settings, or raise a `TiercastError` that says why the keys are invalid."""
+
+    def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
+        """Return the ways in which the result of `convert` may differ from what its texts were meant to say."""
 
 
 class _State(NamedTuple, Generic[_M]):
     settings: _M
-    revision: int
-    texts: _Texts
-
-
-class _OutageError(Exception):
-    pass
-
-
-def _end_watch() -> None:
-    raise _OutageError
+    folder: settings_sources.Folder
 
 
 class _Process:
     """How one process keeps its settings current."""
 
-    def __init__(self) -> None:
-        self.owner, self.lock = ownership.Owner(), threading.RLock()
+    def __init__(self, reporter: settings_reports.Reporter) -> None:
+        self.owner, self.lock, self.reporter = ownership.Owner(), threading.RLock(), reporter
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.has_thread = False
         self.read_at = -math.inf
@@ -76,23 +77,26 @@ class Settings(closable.Closable, Generic[_M]):
     def __init__(
         self,
         client: object,
-        get_api: Callable[[], transport.Transport],
-        prefix: str,
-        converter: settings_models.Converter[_M],
+        source: settings_sources.Source,
+        converter: Converter[_M],
         cache: str | os.PathLike[str] | None,
+        program: str = "",
     ) -> None:
-        """Use `Client.settings` instead."""
-        transactions.check_key(prefix)
-        if not prefix:
-            raise errors.UsageError("the prefix is empty", hint="name a folder of keys, such as shop/")
-        self.prefix = key_names.absolute(prefix.removesuffix("/") + "/")
+        """Use `Client.settings` or `Local.settings` instead."""
+        self.prefix = source.prefix
         self.error: errors.TiercastError | None = None
         """Why `current` may differ from the store: an outage, a rejected token or an invalid value."""
-        self._get_api, self._converter = get_api, converter
+        self._source, self._converter = source, converter
         self._cache = None if cache is None else pathlib.Path(cache).absolute()
         self._state: _State[_M] | None = None
+        self._in_use = settings_reports.Status()
+        self._rejection: settings_reports.Status | None = None
+        self._warnings: Sequence[str] = ()
         self._on_change: Callable[[_M], object] | None = None
-        self._process = ownership.PerProcess(_Process)
+        name, send = program or settings_reports.program_name(), source.send_report
+        self._process = ownership.PerProcess(
+            lambda: _Process(settings_reports.Reporter(client, self.prefix, name, send, self._get_status))
+        )
         self._is_running = False
         super().__init__(client)
 
@@ -104,16 +108,18 @@ class Settings(closable.Closable, Generic[_M]):
     @property
     def revision(self) -> int:
         """The store revision at which `current` was read."""
-        return self._read_state().revision
+        return self._read_state().folder.revision
 
     @property
     def _is_open(self) -> bool:
-        return self._is_running
+        """A client ends its settings without the warning that it logs for an open watch."""
+        return False
 
     def close(self) -> None:
         """Stop following the keys. `current` keeps its last value."""
         self._is_running = False
         self._process.get().runtime.interrupt()
+        self._process.get().reporter.close()
 
     def __enter__(self) -> Self:
         return self
@@ -127,17 +133,19 @@ class Settings(closable.Closable, Generic[_M]):
         """
         if inspect.iscoroutinefunction(on_change):
             raise errors.UsageError("on_change must be a plain function", hint="an `async def` needs `tiercast.aio`")
-        self._state = self._load_cache()
+        self._state = await self._load_cache(runtime)
         try:
             await self._read(runtime)
         except errors.TiercastError as error:
             is_invalid = isinstance(error, settings_models.InvalidSettingsError)
+            if self._state is None and is_invalid:
+                self._process.get().reporter.close(has_failed=True)
             if self._state is None or not (is_invalid or transport.is_temporary(error)):
                 raise
-            self._report(error, f"starting with the settings of revision {self._state.revision} from {self._cache}")
+            self._log_error(error, f"starting with the settings of revision {self.revision} from {self._cache}")
+            self._mark_in_use(self._state.folder)
         self._on_change, self._is_running = on_change, True
-        if on_change is not None:
-            _with_callbacks.add(self)
+        _started.add(self)
         self._start_thread()
 
     def _read_state(self) -> _State[_M]:
@@ -149,7 +157,7 @@ class Settings(closable.Closable, Generic[_M]):
                     try:
                         runtimes.run(self._read(runtimes.BLOCKING))
                     except errors.TiercastError as error:
-                        self._report(error)
+                        self._log_error(error)
                     self._start_thread()
         assert self._state is not None
         return self._state
@@ -162,29 +170,27 @@ class Settings(closable.Closable, Generic[_M]):
             process.has_thread = threads.start_optional("settings", lambda: self._follow(process))
         if process.has_thread:
             process.read_at = math.inf
+        if self._is_running:
+            process.reporter.update()
 
     async def _read(self, runtime: runtimes.Runtime) -> None:
         """Bring the state up to date for a caller who is waiting."""
-        api = self._get_api().on(runtime)
-        if self._state is not None:
-            api = api.on(runtimes.Limited(runtime, READ_S)).once()
+        is_first = self._state is None
         try:
-            self._accept(*await self._fetch(api))
+            folder = await self._source.read(runtime if is_first else runtimes.Limited(runtime, READ_S), retry=is_first)
         except runtimes.Interrupted:
-            raise errors.UnreachableError(f"no answer from {api.place}: timed out") from None
-
-    async def _fetch(self, api: transport.Transport) -> tuple[_Texts, int]:
-        found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
-        return self._apply({}, (kv.Event(type="put", item=item) for item in found.items)), found.revision
+            raise errors.UnreachableError(f"no answer from {self._source.place}: timed out") from None
+        self._accept(folder)
 
     def _follow(self, process: _Process) -> None:
         """After an outage, all keys are read again, so that `error` is cleared even if no key has changed."""
+        is_resuming = False
         with contextlib.suppress(runtimes.Interrupted):
             while self._is_running and not process.owner.is_inherited:  # the threads of gevent survive a fork
                 pause_s = transport.PAUSE_S
                 try:
-                    self._watch(process)
-                except _OutageError:
+                    self._watch(process, is_resuming=is_resuming)
+                except settings_sources.OutageError:
                     pass
                 except Exception as cause:  # noqa: BLE001 the settings must not stop changing unnoticed
                     error = (
@@ -194,133 +200,138 @@ class Settings(closable.Closable, Generic[_M]):
                     )
                     pause_s = POLL_S if transport.is_temporary(error) else RETRY_S
                     if not process.owner.is_inherited:
-                        self._report(error)
+                        self._log_error(error)
+                is_resuming = True
                 runtimes.run(process.runtime.sleep(pause_s))
 
-    def _watch(self, process: _Process) -> None:
-        api = self._get_api().on(process.runtime).once()
-        texts, revision = runtimes.run(self._fetch(api))
-        with contextlib.closing(watches.Watch(self.prefix, revision + 1, prefix=True, on_outage=_end_watch)) as watch:
-            while self._is_running and not process.owner.is_inherited:
+    def _watch(self, process: _Process, *, is_resuming: bool) -> None:
+        with contextlib.closing(self._source.follow(process.runtime, process.reporter.repeat)) as folders:
+            for number, folder in enumerate(folders):
+                if not self._is_running or process.owner.is_inherited:
+                    return
                 try:
-                    self._accept(texts, revision)
+                    self._accept(folder)
                 except settings_models.InvalidSettingsError as error:
-                    self._report(error)
-                changes = runtimes.run(watch.next(api))
-                texts, revision = self._apply({} if changes.reset else texts, changes.events), changes.revision
+                    self._log_error(error)
+                (process.reporter.repeat if is_resuming and not number else process.reporter.update)()
 
-    def _apply(self, old: _Texts, events: Iterable[kv.Event]) -> _Texts:
-        texts = dict(old)
-        for event in events:
-            name = event.item.name.removeprefix(self.prefix)
-            if event.type != "put" or key_names.is_named_after_lease(name, event.item.lease):
-                texts.pop(name, None)
-                continue
-            try:
-                texts[name] = event.item.text
-            except UnicodeDecodeError:
-                texts[name] = None
-        return texts
-
-    def _accept(self, texts: _Texts, revision: int) -> None:
-        """Make these keys the current settings. Raises `InvalidSettingsError` if they are invalid."""
+    def _accept(self, folder: settings_sources.Folder) -> None:
+        """Make a folder the current settings. Raises `InvalidSettingsError` if it is invalid."""
         old = self._state
-        is_same = old is not None and old.texts == texts
-        new = old._replace(revision=revision) if old and is_same else _State(self._convert(texts), revision, texts)
+        try:
+            is_same = old is not None and (old.folder.keys, old.folder.secrets) == (folder.keys, folder.secrets)
+            new = _State(old.settings if old and is_same else self._convert(folder), folder)
+        except settings_models.InvalidSettingsError as error:
+            self._rejection = settings_reports.Status(0, len(folder.keys), folder.revision, error.report)
+            if old is not None and old.folder.secrets != folder.secrets:  # the old password may soon stop working
+                rotated = msgspec.structs.replace(old.folder, secrets=folder.secrets)
+                with contextlib.suppress(settings_models.InvalidSettingsError):
+                    self._replace_state(_State(self._convert(rotated), rotated))
+            raise
         if not is_same or not self._is_running:
-            self._warn_of_defaults(texts, old.texts if old and self._is_running else None)
-        if not is_same:
-            self._save_cache(new)
-        if self.error is not None:
+            self._warn_of_defaults(folder.texts, old.folder.texts if old and self._is_running else None)
+        if self._cache is not None and (old is None or old.folder.keys != folder.keys):
+            settings_cache.save(self._cache, settings_cache.Cached(self.prefix, folder.revision, folder.keys))
+        if self.error is not None and not folder.is_stale:
             _LOG.info("the settings in %s are current again", self.prefix)
-        self._state, self.error = new, None
-        if old is not None and self._on_change is not None and self._used(old.texts) != self._used(texts):
+        if folder.is_stale:
+            age = f"over {limits.STALE_S:.0f} s"
+            stale = errors.UnreachableError(f"the coordinator has not confirmed this server's keys for {age}")
+            self._log_error(stale, f"using the server's copy, which has revision {folder.revision}")
+        self._rejection = None
+        self._replace_state(new, clears_error=not folder.is_stale)
+
+    def _replace_state(self, new: _State[_M], *, clears_error: bool = False) -> None:
+        old, self._state, self.error = self._state, new, None if clears_error else self.error
+        if old is not None and self._on_change is not None and self._used(old.folder) != self._used(new.folder):
             try:
                 self._on_change(new.settings)
             except Exception:  # noqa: BLE001 the next change must still arrive
                 _LOG.exception("on_change has failed for the settings in %s", self.prefix)
+        self._mark_in_use(new.folder)
 
-    def _used(self, texts: _Texts) -> _Texts:
-        return {name: text for name, text in texts.items() if self._converter.uses(name)}
+    def _mark_in_use(self, folder: settings_sources.Folder) -> None:
+        self._in_use = settings_reports.Status(folder.revision, len(folder.keys))
 
-    def _convert(self, texts: _Texts) -> _M:
-        used = self._used(texts)
+    def _get_status(self) -> settings_reports.Status:
+        in_use, rejection = self._in_use, self._rejection  # in this order, because a change clears the rejection first
+        return in_use if rejection is None else rejection._replace(revision=in_use.revision)
+
+    def _used(self, folder: settings_sources.Folder) -> settings_sources.Texts:
+        return {name: text for name, text in folder.texts.items() if self._converter.uses(name)}
+
+    def _convert(self, folder: settings_sources.Folder) -> _M:
+        used, hint = self._used(folder), ""
         if binary := [name for name, text in used.items() if text is None]:
-            reason, hint = f"the value of {binary[0]} is not UTF-8 text", ""
+            reason = report = f"the value of {binary[0]} is not UTF-8 text"
+        elif withheld := [name for name in folder.secrets.withheld if self._converter.declares(name)]:
+            reason = report = f"the coordinator withholds the secret for {withheld[0]}"
+            hint = "give the program a secret of its own, which neither single sign-on nor a receiver uses"
         else:
+            texts = {name: text or "" for name, text in used.items()}
             try:
-                return self._converter.convert({name: text or "" for name, text in used.items()})
+                settings = self._converter.convert(texts)
             except errors.TiercastError as error:
-                reason, hint = error.message, error.hint
-            except Exception as error:  # noqa: BLE001 a model's own validator may raise anything
-                reason, hint = redaction.reason(error), ""
+                reason, hint, report = error.message, error.hint, getattr(error, "report", error.message)
+            else:
+                self._warn_of_values(self._converter.warnings(texts, settings))
+                return settings
         message = wording.escape_line_breaks(f"invalid settings in {self.prefix}: {reason}")
-        raise settings_models.InvalidSettingsError(message, hint=hint)
+        raise settings_models.InvalidSettingsError(message, hint=hint, report=report)
 
-    def _warn_of_defaults(self, texts: _Texts, previous: _Texts | None) -> None:
+    def _warn_of_values(self, warnings: Sequence[str]) -> None:
+        previous, self._warnings = set(self._warnings), warnings
+        for warning in (one for one in warnings if one not in previous):
+            _LOG.warning("in %s, %s", self.prefix, wording.escape_line_breaks(warning))
+
+    def _warn_of_defaults(self, texts: settings_sources.Texts, previous: settings_sources.Texts | None) -> None:
         """Log the usual reasons why a field has its default although somebody has meant to set it."""
         names = key_tree.drop_placeholders({name: text or "" for name, text in texts.items()}).keys()
         if not texts:
             _LOG.warning("there are no keys in %s, so every setting has its default", self.prefix)
-        elif deleted := sorted(self._used(previous or {}).keys() - texts.keys()):
+        elif deleted := sorted(filter(self._converter.uses, (previous or {}).keys() - texts.keys())):
             _LOG.warning("these settings have been deleted from %s: %s", self.prefix, _listed(deleted))
         if unused := sorted(name for name in names - (previous or {}).keys() if not self._converter.uses(name)):
             _LOG.warning("the model has no field for these keys in %s: %s", self.prefix, _listed(unused))
 
-    def _report(self, error: errors.TiercastError, consequence: str = "keeping the last valid settings") -> None:
+    def _log_error(self, error: errors.TiercastError, consequence: str = "keeping the last valid settings") -> None:
         previous, self.error = self.error, error
         is_same_outage = previous is not None and transport.is_temporary(previous) and transport.is_temporary(error)
-        if not is_same_outage and (previous is None or previous.message != error.message):
-            is_invalid = isinstance(error, settings_models.InvalidSettingsError)
-            _LOG.warning("%s%s; %s", "" if is_invalid else f"cannot read {self.prefix}: ", error.message, consequence)
-
-    def _load_cache(self) -> _State[_M] | None:
-        if self._cache is None:
-            return None
-        try:
-            cached = msgspec.json.decode(self._cache.read_bytes(), type=_Cache)
-            if cached.prefix == self.prefix:
-                return _State(self._convert(cached.keys), cached.revision, cached.keys)
-            reason = f"it belongs to {cached.prefix}"
-        except FileNotFoundError:
-            return None
-        except ValueError:
-            reason = "it is damaged"
-        except (OSError, errors.TiercastError) as error:
-            reason = redaction.reason(error)
-        _LOG.warning("cannot use the cache %s: %s", self._cache, reason)
-        return None
-
-    def _save_cache(self, state: _State[_M]) -> None:
-        """Unlike `atomic_file`, this works on Windows, and while other workers write the same file."""
-        if self._cache is None:
+        if is_same_outage or (previous is not None and previous.message == error.message):
             return
+        if isinstance(error, settings_models.InvalidSettingsError):
+            _LOG.warning("%s; %s%s", error.message, consequence, error.hint and f" (hint: {error.hint})")
+        else:
+            _LOG.warning("cannot read %s: %s; %s", self.prefix, error.message, consequence)
+
+    async def _load_cache(self, runtime: runtimes.Runtime) -> _State[_M] | None:
+        """The cache has no secrets, so this raises the error of a failed attempt to read them."""
+        if self._cache is None or (cached := settings_cache.load(self._cache, self.prefix)) is None:
+            return None
+        folder = settings_sources.Folder(cached.keys, cached.revision, await self._source.read_secrets(runtime))
         try:
-            self._cache.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            descriptor, temporary = tempfile.mkstemp(".tmp", f"{self._cache.name}.", self._cache.parent)
-            try:
-                with os.fdopen(descriptor, "wb") as file:
-                    file.write(msgspec.json.encode(_Cache(self.prefix, state.revision, state.texts)))
-                    file.flush()
-                    os.fsync(descriptor)
-                pathlib.Path(temporary).replace(self._cache)
-            finally:
-                pathlib.Path(temporary).unlink(missing_ok=True)
-        except OSError as error:
-            reason = redaction.reason(error)
-            _LOG.warning("cannot write the cache %s: %s; a start during an outage needs it", self._cache, reason)
+            return _State(self._convert(folder), folder)
+        except settings_models.InvalidSettingsError as error:
+            _LOG.warning("cannot use the cache %s: %s", self._cache, error.message)
+            return None
 
 
 def _listed(names: list[str]) -> str:
     return wording.escape_line_breaks(wording.listing(names))
 
 
-def _resume_callbacks() -> None:
-    """Start the threads of a forked child that may never read `current`, because it waits for its callback."""
-    for settings in list(_with_callbacks):
-        if settings._is_running:  # noqa: SLF001 a class of this module
-            threads.start_optional("settings", settings._read_state)  # noqa: SLF001 as above
+def _resume_in_child() -> None:
+    """Follow the keys in a forked child that may never read `current`, because it is idle or waits for its callback."""
+
+    def resume(settings: Settings[Any]) -> None:
+        time.sleep(0.0 if settings._on_change else WORKER_S)  # noqa: SLF001 a class of this module
+        settings._read_state()  # noqa: SLF001 as above
+
+    caller = sys._getframe().f_back  # noqa: SLF001 nothing else shows that the child is about to become another program
+    if caller is None or caller.f_globals.get("__name__") != "subprocess":
+        for settings in [one for one in _started if one._is_running]:  # noqa: SLF001 a class of this module
+            threads.start_optional("settings", functools.partial(resume, settings))
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_resume_callbacks)
+    os.register_at_fork(after_in_child=_resume_in_child)

@@ -3,15 +3,17 @@ outbox entries to it, without a token.
 """
 
 import os
-from collections.abc import Generator, Mapping
-from typing import Any
+from collections.abc import Callable, Generator, Mapping
+from typing import Any, TypeVar
 
 import msgspec
 
-from tiercast import items, transactions
+from tiercast import items, live_settings, settings_models, settings_sources, transactions
 from tiercast.api import kv, service_messages
 from tiercast.connection import local_socket
 from tiercast.connection.portable import agent, closable, runtimes
+
+_M = TypeVar("_M")
 
 
 class Local:
@@ -26,7 +28,7 @@ class Local:
         self.path = local_socket.path(os.environ, None if directory is None else os.fspath(directory))
 
     def close(self) -> None:
-        """End the watches of this client."""
+        """End the watches and the settings of this client."""
         closable.close_watches(self)
 
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
@@ -49,6 +51,22 @@ class Local:
                 yield items.name_batch_keys(batch)
 
         return closable.Watch(self, follow)
+
+    def settings(
+        self,
+        prefix: str,
+        model: type[_M],
+        *,
+        cache: str | os.PathLike[str] | None = None,
+        on_change: Callable[[_M], object] | None = None,
+        ignore_unknown: bool = False,
+    ) -> live_settings.Settings[_M]:
+        """Like `Client.settings`, for a folder of published keys. Raises `UsageError` unless the whole folder is
+        published to this server, and `NotAllowedError` unless the program's user may read all of it.
+        """
+        settings = create_settings(self, prefix, model, cache, ignore_unknown=ignore_unknown)
+        runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
+        return settings
 
     def services(self, template: str = "") -> service_messages.ServiceList:
         """Return the site's programs with their states, or only those of one role template."""
@@ -103,6 +121,14 @@ class Local:
         whole document.
         """
         return runtimes.run(view(runtimes.BLOCKING, self.path, document=document))
+
+
+def create_settings(
+    client: Local, prefix: str, model: type[_M], cache: str | os.PathLike[str] | None, *, ignore_unknown: bool
+) -> live_settings.Settings[_M]:
+    converter = settings_models.Model(model, ignore_unknown=ignore_unknown)
+    source = settings_sources.Published(client.path, prefix, f"{model.__module__}.{model.__qualname__}")
+    return live_settings.Settings(client, source, converter, cache)
 
 
 async def read(runtime: runtimes.Runtime, path: str, key: str, *, prefix: bool) -> kv.LocalKeys:

@@ -19,15 +19,16 @@ from typing import NoReturn
 import click
 
 from coordinator.cli import options, session
-from coordinator.cli.commands.keys import kv_programs, user_command
+from coordinator.cli.commands.keys import kv_programs, kv_published, user_command
 from coordinator.cli.commands.keys.render import schedule
-from tiercast import errors, live_settings, transport
+from tiercast import errors, live_settings, settings_reports, settings_sources, transport
 from tiercast.common import key_names, key_tree, limits, wording
 from tiercast.connection.portable import runtimes
 
 VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
 TOTAL_BYTES = 1024 * 1024  # half of what Linux usually allows for the arguments and the environment
 SETTLE_S = 0.5  # so that the puts of one script cause one restart
+STARTUP_S = 1.0  # a program that is still running after this time has accepted its variables
 RETRY_S = 15.0  # as in the Python client
 _POLL_S = 0.1
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
@@ -41,18 +42,32 @@ _RUNS_CODE = re.compile(
 
 
 class Variables:
-    """The `settings_models.Converter` from keys to environment variables."""
+    """The `live_settings.Converter` from keys to environment variables."""
 
-    def __init__(self, name_prefix: str) -> None:
-        self._name_prefix = name_prefix
+    def __init__(self, name_prefix: str, separator: str = "_") -> None:
+        self._name_prefix, self._separator = name_prefix, separator
 
     def uses(self, name: str) -> bool:  # noqa: ARG002 the protocol's parameter
         return True
 
+    def declares(self, name: str) -> bool:  # noqa: ARG002 as above
+        """Only the program knows which variables it needs."""
+        return False
+
+    def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 as above
+        return [
+            f"the program will read other levels in the key {key}, because its name contains {self._separator}"
+            for key in sorted(texts)
+            if self._separator != "_" and self._to_name(key).split(self._separator) != _to_parts(key)
+        ]
+
+    def _to_name(self, key: str) -> str:
+        return self._separator.join(_to_parts(key))
+
     def convert(self, texts: Mapping[str, str]) -> dict[str, str]:
         variables, keys = dict[str, str](), dict[str, str]()
         for key, text in sorted(key_tree.drop_placeholders(texts).items()):
-            name = self._name_prefix + _to_name(key)
+            name = self._name_prefix + self._to_name(key)
             if name in keys:
                 raise errors.UsageError(f"the keys {keys[name]} and {key} would both set {name}", hint="rename one")
             if not _NAME.fullmatch(name):
@@ -74,8 +89,27 @@ class Variables:
         return variables
 
 
-def _to_name(key: str) -> str:
-    return re.sub(r"[^A-Za-z0-9]", "_", key).upper()
+def _to_parts(key: str) -> list[str]:
+    return re.sub(r"[^A-Za-z0-9/]", "_", key).upper().split("/")
+
+
+class _ProgramSettings(live_settings.Settings[dict[str, str]]):
+    """Settings that are in use only once a program runs with them."""
+
+    def _mark_in_use(self, folder: settings_sources.Folder) -> None:
+        pass
+
+    def confirm(self, variables: Mapping[str, str]) -> None:
+        """Acknowledge the latest revision, if these are its variables."""
+        if (state := self._read_state()).settings == variables:
+            super()._mark_in_use(state.folder)
+            self._process.get().reporter.update()
+
+    def reject(self, variables: Mapping[str, str], reason: str) -> None:
+        """End with a rejection of the latest revision, if these are its variables."""
+        if (state := self._read_state()).settings == variables:
+            self._rejection = settings_reports.Status(0, len(state.folder.keys), state.folder.revision, reason)
+            self._process.get().reporter.close(has_failed=True)
 
 
 @click.command(name="exec", cls=kv_programs.ProgramRequiredCommand)
@@ -85,13 +119,24 @@ def _to_name(key: str) -> str:
     "--env-prefix", metavar="TEXT", help="Begin the names with this text, which may be empty, instead of PREFIX."
 )
 @click.option(
+    "--separator",
+    default="_",
+    metavar="TEXT",
+    help="Replace the slashes of a key with this text instead of _. With __, pydantic-settings and Dynaconf read "
+    "nested settings.",
+)
+@click.option("--secrets", metavar="PREFIX", help="Also pass the secrets in this folder, as if they were keys.")
+@click.option(
     "--cache",
     metavar="FILE",
     type=click.Path(dir_okay=False, path_type=pathlib.Path),
     help="Save the keys in this file, and start from it during an outage.",
 )
+@kv_published.local_options
 @options.system
-def exec_(prefix: str, env_prefix: str | None, cache: pathlib.Path | None, *, restart: bool) -> int:
+def exec_(
+    prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: str | None, *, restart: bool, **naming: str
+) -> int:
     """Run COMMAND on this machine, with the keys in a folder as environment variables.
 
     The key shop/db/port becomes SHOP_DB_PORT. An inherited variable is never replaced. If the folder is empty or a key
@@ -99,24 +144,40 @@ def exec_(prefix: str, env_prefix: str | None, cache: pathlib.Path | None, *, re
     `tiercast exec`.
     """
     console, words = session.current(), kv_programs.program()
+    variables = _choose_names(prefix, **naming)
+    source: settings_sources.Source
+    if socket is None:
+        api = transport.create(console.system(), RETRY_S)
+        source = settings_sources.Store(lambda: api, prefix, secrets)
+    elif secrets is None:
+        source = settings_sources.Published(socket, prefix, words[0])
+    else:
+        hint = "omit --local, or let a role give the program its secrets"
+        raise errors.UsageError("--secrets cannot be used with --local, because secrets are not published", hint=hint)
+    if not restart:
+        source.send_report = None
+    program = pathlib.Path(words[0]).name
+    with _logging_to(console), _ProgramSettings(source, source, variables, cache, program) as settings:
+        runtimes.run(settings.begin(runtimes.BLOCKING))
+        if not restart:
+            _replace_process(words, _environment(console, settings.current))
+        code = _run_until_change(console, words, settings, is_restart=False)
+        while code is None:
+            code = _run_until_change(console, words, settings, is_restart=True)
+        return code
+
+
+def _choose_names(prefix: str, env_prefix: str | None, separator: str) -> Variables:
     if env_prefix is None:
-        folder = _to_name(key_names.absolute(prefix).removeprefix(key_names.ROOT)).strip("_")
+        folder = "_".join(_to_parts(key_names.absolute(prefix).removeprefix(key_names.ROOT))).strip("_")
         if not (env_prefix := f"{folder}_")[0].isalpha():
             hint = "name a folder, such as shop/, or give an --env-prefix"
             raise errors.UsageError(f"PREFIX cannot begin the name of a variable: {prefix!r}", hint=hint)
     elif env_prefix and not _NAME.fullmatch(env_prefix):
         raise errors.UsageError(f"--env-prefix cannot begin the name of a variable: {env_prefix!r}")
-    api = transport.create(console.system(), RETRY_S)
-    with (
-        _logging_to(console),
-        live_settings.Settings(api, lambda: api, prefix, Variables(env_prefix), cache) as settings,
-    ):
-        runtimes.run(settings.begin(runtimes.BLOCKING))
-        if not restart:
-            _replace_process(words, _environment(console, settings.current))
-        while (code := _run_until_change(console, words, settings)) is None:
-            pass
-        return code
+    if not (separator and _NAME.fullmatch(f"_{separator}")):
+        raise errors.UsageError(f"--separator must consist of letters, digits or underscores: {separator!r}")
+    return Variables(env_prefix, separator)
 
 
 def _environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
@@ -138,14 +199,17 @@ def _replace_process(words: Sequence[str], environment: Mapping[str, str]) -> No
 
 
 def _run_until_change(
-    console: session.Session, words: Sequence[str], settings: live_settings.Settings[dict[str, str]]
+    console: session.Session, words: Sequence[str], settings: _ProgramSettings, *, is_restart: bool
 ) -> int | None:
     """Run the program once. Return its exit code, or None if it was stopped for a restart."""
-    latest = settings.current
+    running = latest = settings.current
     environment, timer = _environment(console, latest), schedule.Schedule(math.inf, settle_s=SETTLE_S)
     starting = user_command.start(words, environment, is_tied=True)
     with kv_programs.start_forwarding_signals(starting, terminal=console.terminal) as (command, received):
+        confirm_at = time.monotonic() + STARTUP_S
         while command.process.poll() is None:
+            if time.monotonic() >= confirm_at:
+                settings.confirm(running)
             time.sleep(_POLL_S)
             command.reap()
             if settings.current != latest:
@@ -158,7 +222,12 @@ def _run_until_change(
                     console.message(f"restarting {words[0]} for a change of {wording.listing(changed)}")
                     code = _stop(command)
                     return code if set(received) - {signal.SIGHUP} else None
-        return kv_programs.exit_code(command.wait())
+                running = latest  # inherited variables override the changed keys
+        has_failed = command.process.returncode and is_restart and not received and time.monotonic() < confirm_at
+        code = kv_programs.exit_code(command.wait())
+        if has_failed:
+            settings.reject(running, f"the program exited with code {code} as soon as it was restarted")
+        return code
 
 
 def _stop(command: user_command.UserCommand) -> int:

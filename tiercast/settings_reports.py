@@ -1,0 +1,209 @@
+"""Reports which settings a process uses: to the coordinator, or through a role's problem if it reads published keys.
+
+Invariant: a thread of its own sends each report, so no call of the program waits for a silent server.
+"""
+
+import atexit
+import contextlib
+import hashlib
+import itertools
+import logging
+import os
+import pathlib
+import queue
+import socket
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from tiercast import direct_requests, errors, settings_cache, transport
+from tiercast.api import readers
+from tiercast.common import backoff, limits, redaction, wording
+from tiercast.connection import api_client
+from tiercast.connection.portable import ownership, threads
+
+RETRY_S = 0.25  # at the beginning of an outage
+REFUSED_S = 25.0  # an old coordinator's successor must get a report before it considers its list complete
+SPACING_S = 0.05  # so that a busy folder does not use up the token's rate limit
+YIELD_S = 0.002  # for a thread that runs only while a request of uWSGI waits
+EXIT_S = 0.25  # how long an exiting process lets its last reports leave
+PROBLEM_S = 5.0  # after this time, a worker restores the problem that an exiting worker has removed
+STATE_VARIABLE = "TIERCAST_STATE"
+
+Send = Callable[[readers.Ack], float]
+"""Delivers a report, and returns the seconds until the next one is due. Raises `TiercastError` on failure."""
+_LOG = logging.getLogger("tiercast")
+_reporters = ownership.PerProcess["weakref.WeakSet[Reporter]"](weakref.WeakSet)
+
+
+class Status(NamedTuple):
+    """The fields of `readers.Ack` that change."""
+
+    revision: int = 0
+    keys: int = 0
+    rejected: int = 0
+    reason: str = ""
+
+
+class Reporter:
+    """The reports of one process about one folder. No method waits, and a signal handler may call `close`."""
+
+    def __init__(
+        self, client: object, prefix: str, program: str, send: Send | None, get_status: Callable[[], Status]
+    ) -> None:
+        self.client, self.is_closed = client, False
+        self._prefix, self._program, self._send, self._get_status = prefix, program, send, get_status
+        self._owner, self._unstarted = ownership.Owner(), threading.Lock()
+        self._wake: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._must_repeat = self._keeps_rejection = False
+        self._last_sent: Status | None = None
+        self.thread: threading.Thread | None = None
+
+    def update(self) -> None:
+        """Report the status if it has changed. The master of uWSGI serves no request, and never reports."""
+        if not threads.is_in_uwsgi_master():
+            self._start_once()
+        self._interrupt_wait()
+        if threads.are_paused_between_requests() and self._get_status() != self._last_sent:
+            time.sleep(YIELD_S)
+
+    def repeat(self) -> None:
+        """Report the status even if it is the same, because another coordinator may have taken over."""
+        self._must_repeat = True
+        self._interrupt_wait()
+
+    def close(self, *, has_failed: bool = False) -> None:
+        """Send the last report. It has a rejection only if that is why the program ends."""
+        if not self.is_closed:
+            self._keeps_rejection, self.is_closed = has_failed, True
+            self._interrupt_wait()
+            if has_failed:
+                self._start_once()
+                threads.join_before_fork(self.thread)
+
+    def _start_once(self) -> None:
+        if self._send is not None and self._unstarted.acquire(blocking=False):
+            self.thread = threads.start("report", self._run)
+            _register(self)
+
+    def _interrupt_wait(self) -> None:
+        if self._wake.empty():
+            self._wake.put(None)
+
+    def _run(self) -> None:
+        assert self._send is not None
+        reader, host, failures = os.urandom(12).hex(), _fit(socket.gethostname()), 0
+        for number in itertools.count(1):
+            is_last, self._must_repeat, status = self.is_closed, False, self._get_status()
+            revision, keys, rejected, reason = Status() if is_last and not self._keeps_rejection else status
+            ack = readers.Ack(
+                prefix=self._prefix, id=reader, number=number, host=host, program=_fit(self._program), pid=os.getpid(),
+                revision=revision, keys=keys, rejected=rejected, reason=_fit(reason), closed=is_last,
+            )  # fmt: skip
+            self._last_sent, sent_at, is_refused = status, time.monotonic(), False
+            try:
+                pause_s, failures = self._send(ack), 0
+            except errors.TiercastError as error:
+                is_refused = not transport.is_temporary(error)
+                pause_s = REFUSED_S if is_refused else backoff.delay_s(failures, RETRY_S, readers.ATTEMPT_S)
+                failures += 1
+                _LOG.debug("cannot report the settings in %s: %s", self._prefix, error.message)
+            self._wait(0.0 if is_last else pause_s, None if failures else status)
+            if not self.is_closed:
+                time.sleep(max(0.0, sent_at + SPACING_S - time.monotonic()))
+            if is_last or (self.is_closed and is_refused) or self._owner.is_inherited:
+                return
+
+    def _wait(self, pause_s: float, delivered: Status | None) -> None:
+        """Wait until the next report is due. After a failed report, a change does not shorten the pause."""
+        deadline = time.monotonic() + pause_s
+        while not (self.is_closed or self._must_repeat) and delivered in {None, self._get_status()}:
+            try:
+                self._wake.get(timeout=max(0.0, deadline - time.monotonic()))
+            except queue.Empty:
+                return
+
+
+def send_ack(api: transport.Transport, ack: readers.Ack) -> float:
+    """The `Send` for the coordinator."""
+    ask = api_client.post(direct_requests.ACK, msgspec.json.encode(ack), "")
+    return api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked).next_s
+
+
+class RoleProblem:
+    """The file through which a role's program shows a problem in `tiercast status`, as `program_problems` reads it.
+    The workers of a program share the file, so a worker that is killed leaves no problem behind.
+    """
+
+    def __init__(self, state: pathlib.Path, reader: str) -> None:
+        self._path = state / "files/.problems" / hashlib.sha256(reader.encode(errors="replace")).hexdigest()[:16]
+        self._is_open = self._has_warned = False
+
+    def update(self, ack: readers.Ack) -> float:
+        """The `Send` for a role. Anybody who sees problems can read the text, so it omits the reason."""
+        was_open, self._is_open = self._is_open, bool(ack.rejected) and not ack.closed
+        try:
+            if self._is_open:
+                text = f"{ack.program} rejects revision {ack.rejected} of the settings in {ack.prefix}"
+                settings_cache.replace_file(self._path, wording.escape_line_breaks(text).encode())
+            elif was_open or not ack.closed:
+                self._path.unlink(missing_ok=True)
+        except OSError as error:
+            if self._is_open and not self._has_warned:
+                self._has_warned = True
+                _LOG.warning("`tiercast status` cannot show the rejection: %s", redaction.reason(error))
+        return PROBLEM_S if self._is_open else readers.REPORT_S
+
+
+def program_name() -> str:
+    """Return the name of the running script or module."""
+    module = getattr(getattr(sys.modules.get("__main__"), "__spec__", None), "name", "").removesuffix(".__main__")
+    script = pathlib.Path(next(iter(sys.argv), "")).name.removesuffix(".py")
+    return module or (script if script and not script.startswith("-") else "python")
+
+
+def after_last_reports(client: object, action: Callable[[], None]) -> None:
+    """Call `action` at once or, while a closed client's last reports need its connections, later in a thread."""
+
+    def wait_and_act() -> None:
+        _join(pending, readers.ATTEMPT_S)
+        action()
+
+    pending = [one for one in _running_reporters() if one.client is client and one.is_closed]
+    if not pending or not threads.start_optional("close", wait_and_act):
+        action()
+
+
+def _fit(text: str) -> str:
+    return wording.shorten(text.encode(errors="replace").decode(), limits.DETAIL_CHARACTERS)
+
+
+def _register(reporter: Reporter) -> None:
+    if not _reporters.get() and (multiprocessing := sys.modules.get("multiprocessing.util")):
+        multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its workers skip the handlers of `atexit`
+    _reporters.get().add(reporter)
+
+
+def _running_reporters() -> list[Reporter]:
+    while True:
+        with contextlib.suppress(RuntimeError):  # another thread is adding a reporter
+            return [one for one in _reporters.get() if one.thread is not None and one.thread.is_alive()]
+
+
+def _join(reporters: list[Reporter], timeout_s: float) -> None:
+    deadline = time.monotonic() + timeout_s
+    for thread in filter(None, (one.thread for one in reporters)):
+        thread.join(max(0.0, deadline - time.monotonic()))
+
+
+@atexit.register
+def _close_all() -> None:
+    """Keep a program that has ended from being awaited."""
+    for reporter in (reporters := _running_reporters()):
+        reporter.close()
+    _join(reporters, EXIT_S)

@@ -1,0 +1,219 @@
+"""Reads and follows the folder of a program's settings, at the coordinator or in a server's published keys.
+
+Invariant: a source gives all keys of the folder at one store revision, or raises an error.
+"""
+
+import contextlib
+import logging
+import math
+import os
+import pathlib
+import time
+from collections.abc import Callable, Generator, Iterable
+from typing import Protocol
+
+import msgspec
+
+from tiercast import errors, items, settings_reports, transactions, transport, watches
+from tiercast.api import kv, secrets
+from tiercast.common import key_names, limits, wording
+from tiercast.connection import api_client, key_requests, local_socket
+from tiercast.connection.portable import agent, exceptions, runtimes
+
+SECRETS_S = 20.0  # between the checks for a rotation; a long poll makes that 25 s
+LOCAL_CHECK_S = 15.0  # between the checks that an unchanged folder is still published, and that its copy is fresh
+
+Texts = dict[str, str | None]
+"""The values by their names in the folder. None stands for a value that is not UTF-8."""
+_READ_SECRETS = f"{api_client.ADMIN}/secrets/read"
+_LOG = logging.getLogger("tiercast")
+
+
+class Secrets(msgspec.Struct, frozen=True):
+    texts: Texts = {}
+    withheld: tuple[str, ...] = ()
+    """The names of the secrets that the coordinator gives to no program."""
+
+    def __repr__(self) -> str:
+        return f"Secrets({sorted(self.texts)})"
+
+
+class Folder(msgspec.Struct, frozen=True):
+    keys: Texts
+    revision: int
+    secrets: Secrets = Secrets()
+    is_stale: bool = False
+    """Whether the keys come from a server that has not heard from the coordinator for a long time."""
+
+    @property
+    def texts(self) -> Texts:
+        return self.keys | self.secrets.texts
+
+
+class OutageError(Exception):
+    """Ends `Source.follow` when its watch is interrupted. The next read finds the cause, if it lasts."""
+
+
+class Source(Protocol):
+    prefix: str
+    send_report: settings_reports.Send | None
+
+    @property
+    def place(self) -> str: ...
+
+    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Folder: ...
+
+    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets: ...
+
+    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:
+        """Yield the folder at once, and at least after each change. `runtime` must be blocking."""
+
+
+class Store:
+    """A folder of keys at the coordinator, with an optional folder of secrets."""
+
+    def __init__(self, get_api: Callable[[], transport.Transport], prefix: str, secrets_prefix: object) -> None:
+        if secrets_prefix is not None and not (isinstance(secrets_prefix, str) and secrets_prefix.strip("/")):
+            raise errors.UsageError("the folder of secrets must have a name", hint="name a folder such as shop/")
+        self.prefix, self.has_secrets = _absolute_folder(prefix), secrets_prefix is not None
+        self.send_report: settings_reports.Send | None = lambda ack: settings_reports.send_ack(get_api(), ack)
+        self._get_api, self._secrets_prefix = get_api, str(secrets_prefix).removesuffix("/") + "/"
+        self._known = "", Secrets()
+        """The coordinator's name for the state of the secrets, and their values."""
+        self._checked: tuple[Texts, float] = {}, -math.inf
+        """The keys at the last check of the secrets, and its time."""
+
+    @property
+    def place(self) -> str:
+        return self._get_api().place
+
+    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Folder:
+        api = self._get_api().on(runtime) if retry else self._get_api().on(runtime).once()
+        found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
+        keys = _apply(self.prefix, {}, (kv.Event(type="put", item=item) for item in found.items))
+        return await self._add_secrets(api, keys, found.revision)
+
+    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:
+        return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
+
+    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:
+        api, wait_s = self._get_api().on(runtime).once(), SECRETS_S if self.has_secrets else math.inf
+        yield (folder := runtimes.run(self.read(runtime, retry=False)))
+        watch = watches.Watch(self.prefix, folder.revision + 1, prefix=True, on_outage=_end_watch)
+        with contextlib.closing(watch):
+            while True:
+                if (changes := runtimes.run(watch.advance(api, wait_s))) is None:
+                    on_reconnect()
+                elif changes.events or changes.reset:
+                    keys = _apply(self.prefix, {} if changes.reset else folder.keys, changes.events)
+                    yield (folder := runtimes.run(self._add_secrets(api, keys, changes.revision)))
+                elif self.has_secrets:
+                    yield (folder := runtimes.run(self._add_secrets(api, folder.keys, folder.revision)))
+
+    async def _add_secrets(self, api: transport.Transport, keys: Texts, revision: int) -> Folder:
+        """A change of the keys causes a check too, so that a new user name never arrives before its password."""
+        if self.has_secrets and (keys != self._checked[0] or time.monotonic() >= self._checked[1] + SECRETS_S):
+            (state, known), prefix = self._known, self._secrets_prefix
+            body = msgspec.json.encode(secrets.ReadFolder(prefix=prefix, known=state))
+            try:
+                found = (await api.send(api_client.post(_READ_SECRETS, body, ""))).as_(secrets.Folder)
+            except errors.UnknownOutcomeError:  # the request changes nothing
+                raise errors.UnreachableError(f"no answer from {api.place} to the request for secrets") from None
+            withheld = tuple(name.removeprefix(prefix) for name in found.withheld)
+            if withheld and withheld != known.withheld:
+                message = "these secrets belong to single sign-on or to a receiver, so no program gets them: %s"
+                _LOG.warning(message, wording.listing(found.withheld))
+            if found.values == ():
+                _LOG.warning("there are no secrets in %s", prefix)
+            texts = {one.name.removeprefix(prefix): _decode(one.value) for one in found.values or ()}
+            self._known = found.state, Secrets(known.texts if found.values is None else texts, withheld)
+            self._checked = keys, time.monotonic()
+        return Folder(keys, revision, self._known[1])
+
+
+class Published:
+    """A folder in the published keys of the server agent at a socket."""
+
+    def __init__(self, socket_path: str, prefix: str, reader: str) -> None:
+        """`reader` distinguishes the models with which the programs of one role read the same folder."""
+        self.prefix, self.place = _absolute_folder(prefix), socket_path
+        state = os.environ.get(settings_reports.STATE_VARIABLE)
+        problem = settings_reports.RoleProblem(pathlib.Path(state), f"{self.prefix} {reader}") if state else None
+        self.send_report: settings_reports.Send | None = problem.update if problem else None
+
+    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Folder:  # noqa: ARG002 the agent is local
+        with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
+            return await self._start_watch(runtime, watch)
+
+    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 the protocol's parameter
+        return Secrets()
+
+    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:  # noqa: ARG002 as above
+        """Each change starts a new watch, because the agent reports a withdrawn part of a folder as deleted keys."""
+        while True:
+            with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
+                yield (folder := runtimes.run(self._start_watch(runtime, watch)))
+                while not runtimes.run(_has_changed(watch)):
+                    if (is_stale := runtimes.run(self._check_whole(runtime))) != folder.is_stale:
+                        yield (folder := msgspec.structs.replace(folder, is_stale=is_stale))
+
+    def _exchange(self, runtime: runtimes.Runtime) -> agent.Exchange:
+        return agent.Exchange(runtime, self.place, LOCAL_CHECK_S)
+
+    async def _start_watch(self, runtime: runtimes.Runtime, watch: agent.Exchange) -> Folder:
+        await self._check_whole(runtime)
+        await watch.send({"watch": "keys", "key": self.prefix, "prefix": True})
+        found = items.name_batch_keys(msgspec.json.decode(await watch.line(), type=kv.LocalChanges))
+        is_stale = await self._check_whole(runtime)  # the published prefixes may have changed since the first check
+        return Folder(_apply(self.prefix, {}, found.events), found.revision, is_stale=is_stale)
+
+    async def _check_whole(self, runtime: runtimes.Runtime) -> bool:
+        """Raise an error unless the program gets the whole folder, and return whether the server's copy is stale.
+
+        Every release of the agent serves a prefix of which any part is published and permitted. It serves the single
+        key that has the folder's name only if that is true of the whole folder.
+        """
+        try:
+            line = await agent.read(runtime, self.place, self.prefix, prefix=False)
+        except (exceptions.UsageError, exceptions.NotAllowedError) as error:
+            await agent.read(runtime, self.place, self.prefix, prefix=True)  # raises if no part is available
+            raise type(error)(f"only a part of the folder is available: {error.message}", hint=error.hint) from None
+        return msgspec.json.decode(line, type=kv.LocalKeys).age_s > limits.STALE_S
+
+
+async def _has_changed(watch: agent.Exchange) -> bool:
+    """Wait for a change or for the end of the watch, and return False if neither has come in time."""
+    try:
+        await watch.line()
+    except exceptions.UnreachableError as error:
+        return not isinstance(error.__cause__, TimeoutError)
+    return True
+
+
+def _end_watch() -> None:
+    raise OutageError
+
+
+def _absolute_folder(prefix: str) -> str:
+    transactions.check_key(prefix)
+    if not prefix:
+        raise errors.UsageError("the prefix is empty", hint="name a folder of keys, such as shop/")
+    return key_names.absolute(prefix.removesuffix("/") + "/")
+
+
+def _apply(prefix: str, old: Texts, events: Iterable[kv.Event]) -> Texts:
+    texts = dict(old)
+    for event in events:
+        name = event.item.name.removeprefix(prefix)
+        if event.type != "put" or key_names.is_named_after_lease(name, event.item.lease):
+            texts.pop(name, None)
+        else:
+            texts[name] = _decode(event.item.data)
+    return texts
+
+
+def _decode(value: bytes) -> str | None:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return None
