@@ -125,9 +125,8 @@ class Model(Generic[_M]):
         first = key_shapes.decode(key_tree.nest(outer), self._shape)
         for name, text in inner.items():
             _insert(first, self._shape, name, text)
-        encoded = msgspec.json.encode(first)
         yield first
-        if not inner and msgspec.json.encode(second := key_tree.decode_folder(outer, self._schema)) != encoded:
+        if not inner and (second := key_tree.decode_folder(outer, self._schema)) != first:
             yield second
 
     def _validate(self, document: dict[str, Any]) -> _M:

@@ -38,3 +38,7 @@ def play(folder: str, seed: int, base: pathlib.Path) -> rounds.Round:
 SIMULATIONS = rounds.Suite(
     "longer sweeps of the simulations of single components", functools.partial(play, "simulation")
 )
+SETTINGS = rounds.Suite(
+    "random models and settings files, with pydantic and msgspec as the oracles",
+    functools.partial(play, "properties/test_settings_types.py"),
+)

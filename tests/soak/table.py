@@ -21,6 +21,7 @@ SUITES: Final = {
     "chain-seeds": "tests.soak.chain_seeds:SUITE",
     "ordinary-days": "tests.soak.ordinary_days:SUITE",
     "simulations": "tests.soak.marked_tests:SIMULATIONS",
+    "settings": "tests.soak.marked_tests:SETTINGS",
     "tree": "tests.soak.tree:SUITE",
     "outages": "tests.soak.outages:SUITE",
     "outages-etcd": "tests.soak.outages:IN_ETCD",

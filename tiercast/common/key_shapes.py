@@ -12,7 +12,6 @@ from tiercast.common import key_tree
 _CACHED: Final = 256  # variants of one place, which differ in the patterns or the alternatives that apply
 _ALWAYS, _ALTERNATIVE, _CONDITIONAL = range(3)  # when a subschema applies
 _WITHOUT_RULES: Final = frozenset({"type", "title", "description", "default"})
-_OTHER_NAMES: Final = ("additionalProperties", "unevaluatedProperties")
 
 _Source = tuple[key_tree.Schema, int]
 
@@ -76,9 +75,9 @@ class Shape:
         for part, when in self._parts:
             own = [one for rule, one in part.get("patternProperties", {}).items() if rule in patterns]
             own += [part["properties"][name]] if name in part.get("properties", ()) else []
-            if when == _ALTERNATIVE and part.keys() <= _WITHOUT_RULES and "object" in part.get("type", "object"):
-                own = [{}]  # this is how msgspec writes `dict[str, Any]`
-            own = own or [part[keyword] for keyword in _OTHER_NAMES if keyword in part][:1]
+            is_bare = part.keys() <= _WITHOUT_RULES and "object" in part.get("type", "object")
+            is_open = part.get("unevaluatedProperties", False) is not False or (is_bare and when == _ALTERNATIVE)
+            own = own or [part.get("additionalProperties", is_open)]
             yield from ((one, min(when, _ALTERNATIVE)) for one in own)
 
     def _matching(self, name: str) -> tuple[str, ...]:
@@ -130,7 +129,7 @@ class Shape:
                 if id(part) not in seen:
                     seen.add(id(part))
                     inner = [*part.get("properties", {}).values(), *part.get("patternProperties", {}).values()]
-                    inner += [*part.get("prefixItems", ()), *map(part.get, ("items", *_OTHER_NAMES))]
+                    inner += [*part.get("prefixItems", ()), part.get("items"), part.get("additionalProperties")]
                     pending.append(Shape(self._root, self._accepts, ((one, _ALWAYS) for one in inner)))
         return False
 

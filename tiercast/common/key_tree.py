@@ -27,7 +27,7 @@ PYDANTIC_DECIMAL: Final = r"^(?!^[-+.]*$)[+-]?0*"  # how the pattern begins that
 
 _V = TypeVar("_V")
 _TYPE_NAMES: Final = {type(None): "null", bool: "boolean", int: "integer", float: "number", list: "array"}
-_YAML_WORDS: Final = {
+YAML_WORDS: Final = {
     "~": "null",
     **{spell(word): word for word in ("true", "false", "null") for spell in (str.title, str.upper)},
 }
@@ -128,7 +128,7 @@ def decode_as(text: str, types: AbstractSet[str], choices: AbstractSet[str]) -> 
     if types <= {"string"} or text in choices:
         return text
     try:
-        value = msgspec.json.decode(_YAML_WORDS.get(text, text))
+        value = msgspec.json.decode(YAML_WORDS.get(text, text))
     except (ValueError, RecursionError):
         return text
     if isinstance(value, float) and value.is_integer() and not types & {"number", "string"}:

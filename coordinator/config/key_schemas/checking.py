@@ -102,6 +102,7 @@ class Folder:
 
     def __init__(self, prefix: bytes, schema: Mapping[str, Any], *, owned: bool = False) -> None:
         self.prefix, self.owned, self._prepared = prefix, owned, preparation.prepare(schema)
+        self._compiled: dict[object, _Rules] = {}
         self.shape = key_shapes.Shape(schema, self._accepts_name)
         """The schema as its author wrote it, with annotations such as `writeOnly` and `default`."""
         if owned:
@@ -110,7 +111,6 @@ class Folder:
         self._names = frozenset(_declared_names(self._prepared.schema))
         self._rules_for_kind = functools.lru_cache(_CACHED)(self._find_rules)
         self._rules_for_key = functools.lru_cache(_CACHED)(self._find_rules_for_key)
-        self._compiled: dict[object, _Rules] = {}
 
     def _compile(
         self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, *, may_be_text: bool = False
@@ -149,7 +149,9 @@ class Folder:
         if self.owned and (found := owned_rules.name_problem(self.shape, path)):
             return found
         if not self._prepared.name_weight:
-            path = [part if part in self._names else _ANY_NAME for part in path]
+            shapes = itertools.accumulate(path, key_shapes.Shape.child, initial=self.shape)
+            known = (part in self._names or part in shape.names for part, shape in zip(path, shapes, strict=False))
+            path = [part if is_known else _ANY_NAME for part, is_known in zip(path, known, strict=True)]
         return self._rules_for_kind(tuple(path))
 
     def holds_secret(self, key: bytes, value: bytes | None = None) -> bool:
@@ -212,7 +214,7 @@ class Folder:
             yield Problem(shown, error.message)
             return
         items = sum(text.count(",") + 1 for text in texts.values()) if self._prepared.has_conditions else 0
-        if _is_too_deep(document, 2 * key_tree.MAX_DEPTH):
+        if _is_too_deep(document, 2 * key_tree.MAX_DEPTH + 1):  # the check of one key may have seen only a text
             yield Problem(shown, f"a value is nested too deeply (limit {key_tree.MAX_DEPTH} levels)")
             return
         found = rules.errors(document, items) if rules.schema is not False else []

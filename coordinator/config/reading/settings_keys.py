@@ -24,9 +24,11 @@ _BOOLEANS: Final = {
     for word in words
     for spell in (str.lower, str.title, str.upper)
 }
-_DATE_OR_TIME: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
+_OTHER_TYPES: Final = re.compile(r"[-+]?0[0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
+"""A leading zero, a date, or a number in base 60."""
 _RESPELLINGS: Final = (
-    ("duration", re.compile(r"(-?)([0-9]+(?:\.[0-9]+)?)"), r"\1PT\2S"),
+    ("duration", re.compile(r"(?:(-)|\+?)([0-9]+(?:\.[0-9]+)?)"), r"\1PT\2S"),
+    ("duration", re.compile(r"\.[0-9]+"), r"PT0\g<0>S"),
     ("duration", re.compile(r"([0-9]+):([0-5][0-9]):([0-5][0-9](?:\.[0-9]+)?)"), r"PT\1H\2M\3S"),
     ("duration", re.compile(r"([0-9]+) ?(?:d|days?)"), r"P\1D"),
     ("date-time", re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}"), r"\g<0>T00:00:00"),
@@ -71,8 +73,9 @@ class Place(NamedTuple):
 
     def child(self, name: str, siblings: key_shapes.Shape) -> "Place":
         """`siblings` is the shape of this place, narrowed by all names that it has."""
-        shape = (siblings if siblings.allows(name) else self.schema.shape).child(name)
-        schema = self.schema if self.schema is NO_SCHEMA else Schema(shape, self.schema.is_owned)
+        shape = siblings if siblings.allows(name) else self.schema.shape
+        is_known = self.schema is not NO_SCHEMA and shape.allows(name)
+        schema = Schema(shape.child(name), self.schema.is_owned) if is_known else NO_SCHEMA
         return Place(f"{self.name}/{name}" if self.name else name, schema)
 
 
@@ -122,7 +125,7 @@ class Conversion:
         shape, is_owned = place.schema
         if not isinstance(node.value, dict | list):
             self.texts[place.name] = node.text if place.schema is NO_SCHEMA else self._scalar_key(node, place)
-        elif place.name in self._schemas and place.schema.is_owned and node.value == {}:
+        elif is_owned and self._schemas.get(place.name) is place.schema and node.value == {}:
             pass  # the owned folder itself, which cannot be a key
         elif isinstance(node.value, dict) and node.value and not self._is_one_value(node, place):
             self.add_folder(node, place)
@@ -134,7 +137,7 @@ class Conversion:
 
     def _is_one_value(self, node: Node, place: Place) -> bool:
         shape, is_owned = place.schema
-        if not is_owned or place.name in self._schemas or "object" not in shape.types:
+        if not is_owned or self._schemas.get(place.name) is place.schema or "object" not in shape.types:
             return False
         return shape.is_free_form or any(not name or "/" in name for name in node.value)
 
@@ -152,6 +155,8 @@ class Conversion:
     def _scalar_key(self, node: Node, place: Place) -> str:
         shape, is_owned = place.schema
         text = node.text
+        if is_owned and node.value is None and "null" in shape.types:
+            return "null"
         if shape.is_untyped:
             if not _is_same(shape.decode(text), node.value) or _is_unclear(node):
                 self._warn(_LOST, place)
@@ -165,7 +170,7 @@ class Conversion:
         if is_owned and is_respelled:
             text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
         arriving = shape.decode(text)
-        if is_owned and arriving is None and value is not None:
+        if is_owned and arriving is None and value is not None and "string" in shape.types:
             self._reject(
                 node,
                 f"{place.name} is optional, so a program would read this text as null",
@@ -235,7 +240,7 @@ class Conversion:
             self._warn(_AMBIGUOUS, place)
         for name, pattern, standard in _RESPELLINGS:
             is_meant = formats == {name} or (name in formats and not isinstance(node.value, str))
-            if is_meant and (match := pattern.fullmatch(text)):
+            if is_meant and (match := pattern.fullmatch(text.replace("_", ""))):
                 return match.expand(standard)
         return text
 
@@ -283,7 +288,7 @@ def _is_unclear(node: Node) -> bool:
     """Return whether the versions 1.1 and 1.2 of YAML disagree on a scalar."""
     text = node.mark.written
     is_word = text in _BOOLEANS and not text.isdigit()
-    return is_word or any(pattern.fullmatch(text) for pattern in (_GROUPED, _OCTAL, _DATE_OR_TIME))
+    return is_word or any(pattern.fullmatch(text) for pattern in (_GROUPED, _OTHER_TYPES))
 
 
 def _is_number(value: object) -> bool:

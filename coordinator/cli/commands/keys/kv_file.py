@@ -1,6 +1,7 @@
 """Reads and writes the YAML or JSON files of `tiercast kv apply`. Does no I/O. Key names are relative to the folder.
 
-Invariant: a file that this module has written reads back as exactly the same keys.
+Invariant: a file that this module has written reads back as exactly the same keys, except that an owned folder has
+only one spelling of null.
 """
 
 import functools
@@ -26,7 +27,7 @@ class Layers(NamedTuple):
     root: settings_keys.Node
     files: Mapping[str, str]
     blank: Sequence[str]
-    """The names of the files without any setting."""
+    """The names of the files that have only comments."""
 
 
 class Keys(NamedTuple):
@@ -37,7 +38,8 @@ class Keys(NamedTuple):
 def read(files: Sequence[tuple[str, str]]) -> Layers:
     """Merge files, each given as its name and its text. Raises `InvalidError` with the position of each mistake."""
     nodes = [_read_one(name, text) for name, text in files]
-    return Layers(functools.reduce(_override, nodes), dict(files), [node.file for node in nodes if not node.value])
+    blank = [name for name, text in files if document_stream.is_blank(text)]
+    return Layers(functools.reduce(_override, nodes), dict(files), blank)
 
 
 def _read_one(file: str, text: str) -> settings_keys.Node:
@@ -117,9 +119,11 @@ def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: I
         text = "".join(_yaml_entries(document, "")) or "{}\n"
     try:
         found = _convert(read([("", text)]), owned).texts
-    except findings_output.InvalidError:
-        raise key_tree.ShapeError("the keys are nested too deeply for a file, or their names are too long") from None
-    if changed := [name for name, value in keys.items() if found.get(name) != value]:
+    except findings_output.InvalidError as error:
+        raise key_tree.ShapeError(f"no file can hold these keys: {error.findings[0].message}") from None
+    if changed := [
+        name for name, value in keys.items() if found.get(name) not in {value, key_tree.YAML_WORDS.get(value, value)}
+    ]:
         raise key_tree.ShapeError(f"no file can hold the key {changed[0]!r} unchanged")
     return text
 
@@ -152,7 +156,13 @@ def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
     return conversion.texts == {place.name: text} and not conversion.errors and is_quiet
 
 
+def _is_null(text: str, place: settings_keys.Place) -> bool:
+    return place.schema.is_owned and key_tree.YAML_WORDS.get(text) == "null" and place.schema.shape.decode(text) is None
+
+
 def _json_value(text: str, place: settings_keys.Place) -> object:
+    if _is_null(text, place):
+        return None
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError):
@@ -172,7 +182,7 @@ def _yaml_entries(folder: Mapping[str, Any], indent: str) -> Iterator[str]:
 
 def _yaml_value(text: str, place: settings_keys.Place) -> str:
     """Return the most readable spelling of a value that reads back unchanged."""
-    if _WORD.fullmatch(text) and not place.schema.is_owned:
+    if (_WORD.fullmatch(text) and not place.schema.is_owned) or _is_null(text, place):
         return text
     if not text or not text.replace("\n", "").isprintable():
         return _quote(text)

@@ -1,0 +1,39 @@
+"""The way of a settings file to a program, without a coordinator: the file's keys, their check and their model."""
+
+import msgspec
+
+from coordinator.cli.commands.keys import kv_file
+from coordinator.config.key_schemas import checking
+from tiercast import settings_models
+from tiercast.api import kv
+
+PREFIX = "/kv/shop/"
+
+
+def schema_of(model):
+    return model.model_json_schema() if hasattr(model, "model_json_schema") else msgspec.json.schema(model)
+
+
+def listed(schema, *, owned=True):
+    return [kv.FolderSchema(prefix=PREFIX, text=msgspec.json.encode(schema).decode(), owned=owned)]
+
+
+def to_keys(schema, *texts, owned=True, folder=PREFIX):
+    layers = kv_file.read([(f"{number}.yaml", text) for number, text in enumerate(texts)])
+    return kv_file.to_keys(layers, folder, listed(schema, owned=owned))
+
+
+def problems(schema, texts, *, owned=True):
+    """Return what the coordinator says about a whole folder."""
+    folder = checking.Folder(PREFIX.encode(), schema, owned=owned)
+    values = {(PREFIX + name).encode(): text.encode() for name, text in texts.items()}
+    found = [problem for key, value in values.items() if (problem := folder.problem(key, value))]
+    return list(map(str, found or folder.problems_across_keys(PREFIX.encode(), values)))
+
+
+def load(model, texts, **options):
+    """Return the settings and the warnings that a program gets."""
+    converter = settings_models.Model(model, **options)
+    used = {name: text for name, text in texts.items() if converter.uses(name)}
+    settings = converter.convert(used)
+    return settings, converter.warnings(used, settings)

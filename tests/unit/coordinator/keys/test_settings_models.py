@@ -1,0 +1,210 @@
+"""How a program's model reads a folder: unknown keys, aliases, the environment, secrets and warnings."""
+
+import dataclasses
+import traceback
+from typing import Annotated, Any, Literal
+
+import msgspec
+import pydantic
+import pydantic_settings
+import pytest
+from pydantic import alias_generators
+
+from tests.support import settings_folders as folders
+from tiercast import settings_models
+
+
+class Mirror(pydantic.BaseModel, extra="forbid"):
+    host: str
+
+
+class Strict(pydantic_settings.BaseSettings):
+    mirrors: list[Mirror] = []
+    main: Mirror | None = None
+
+
+class StrictMirror(msgspec.Struct, forbid_unknown_fields=True):
+    host: str
+
+
+class StrictStruct(msgspec.Struct, forbid_unknown_fields=True):
+    mirrors: list[StrictMirror] = []
+    main: StrictMirror | None = None
+
+
+def rejection(model, texts, **options):
+    with pytest.raises(settings_models.InvalidSettingsError) as caught:
+        folders.load(model, texts, **options)
+    return caught.value
+
+
+@pytest.mark.parametrize("model", [Strict, StrictStruct])
+@pytest.mark.parametrize("added", [{"retries": "5"}, {"main/port": "1"}, {"mirrors": '[{"host": "a", "port": 1}]'}])
+def test_a_strict_model_outlives_an_added_field_only_with_ignore_unknown(model, added):
+    texts = {"main/host": "a", "mirrors": '[{"host": "a"}]'}
+    error = rejection(model, texts | added)
+    assert "ignore_unknown=True" in error.hint
+    assert "ignore_unknown=True" in str(error)
+    assert folders.load(model, texts | added, ignore_unknown=True)[0] == folders.load(model, texts)[0]
+    assert not rejection(model, {"mirrors": "1"}).hint
+
+
+def test_a_name_that_is_ignored_within_a_value_draws_a_warning():
+    _, (warning,) = folders.load(Strict, {"mirrors": '[{"host": "a", "port": 1}]'}, ignore_unknown=True)
+    assert warning.endswith(": mirrors/0/port")
+
+
+def test_a_field_that_moves_into_another_alternative_is_ignored_there():
+    redis = pydantic.create_model("Redis", __base__=Mirror, kind=(Literal["redis"], ...), size=(int, 0))
+    disk = pydantic.create_model("Disk", __base__=Mirror, kind=(Literal["disk"], ...))
+    model = pydantic.create_model("Shop", cache=(redis | disk, ...))
+    texts = {"cache/kind": "disk", "cache/host": "a", "cache/size": "1"}
+    assert folders.load(model, texts, ignore_unknown=True)[0].cache == disk(kind="disk", host="a")
+
+
+def with_field(field, base=pydantic.BaseModel, **config):
+    return type("Model", (base,), {"__annotations__": {"all_hosts": list[str]}, "all_hosts": field}, **config)
+
+
+CHOICES = pydantic.AliasChoices("old", "new", pydantic.AliasPath("db", "hosts"), pydantic.AliasPath("lists", 1))
+
+
+@pytest.mark.parametrize(
+    ("model", "names"),
+    [
+        (with_field(pydantic.Field([], validation_alias=CHOICES)), ["old", "new", "db/hosts"]),
+        (with_field(pydantic.Field(validation_alias=CHOICES), pydantic_settings.BaseSettings), ["old", "new"]),
+        (with_field(pydantic.Field([], alias="a"), populate_by_name=True), ["a", "all_hosts"]),
+        (with_field(pydantic.Field([], alias="a"), validate_by_name=True), ["a", "all_hosts"]),
+        (with_field(pydantic.Field([], alias="a"), validate_by_name=True, validate_by_alias=False), ["all_hosts"]),
+        (with_field([], alias_generator=alias_generators.to_camel, validate_by_name=True), ["allHosts", "all_hosts"]),
+        (with_field([], pydantic_settings.BaseSettings), ["all_hosts", "ALL_HOSTS"]),
+        (msgspec.defstruct("Model", [("all_hosts", list[str], [])], rename="kebab"), ["all-hosts"]),
+    ],
+)
+@pytest.mark.parametrize("ignore_unknown", [False, True])
+def test_every_alias_gives_a_field_its_typed_value(model, names, ignore_unknown):
+    for name in names:
+        settings, warnings = folders.load(model, {name: '["a"]'}, ignore_unknown=ignore_unknown)
+        assert (settings.all_hosts, warnings) == (["a"], [])
+
+
+def test_an_alias_may_lead_into_a_list_and_a_name_that_the_model_would_ignore_is_unused():
+    model = with_field(pydantic.Field([], validation_alias=CHOICES))
+    assert folders.load(model, {"lists": '[[], ["a"]]'})[0].all_hosts == ["a"]
+    assert not settings_models.Model(model).uses("all_hosts")
+
+
+class Database(pydantic.BaseModel):
+    host: str = "localhost"
+    password: pydantic.SecretStr
+
+
+class Service(pydantic_settings.BaseSettings, env_prefix="SHOP_", env_nested_delimiter="__"):
+    db: Database
+    token: pydantic.SecretStr
+
+
+@pytest.mark.parametrize("text", ["db: {host: a}", "db: {}", "{}"])
+def test_write_only_fields_come_from_the_environment(monkeypatch, text):
+    monkeypatch.setenv("SHOP_DB__PASSWORD", "12345")
+    monkeypatch.setenv("SHOP_TOKEN", "t")
+    texts = folders.to_keys(Service.model_json_schema(), text).texts
+    assert folders.problems(Service.model_json_schema(), texts) == []
+    settings, warnings = folders.load(Service, texts, ignore_unknown=True)
+    assert (settings.db.password.get_secret_value(), settings.token.get_secret_value(), warnings) == ("12345", "t", [])
+    assert settings.db.host == texts.get("db/host", "localhost")
+
+
+def test_a_key_cannot_make_base_settings_read_a_file(tmp_path):
+    (tmp_path / "env").write_text("MIRRORS=[]\n")
+    assert "_env_file" in rejection(Strict, {"_env_file": str(tmp_path / "env")}).message
+
+
+def test_a_secret_is_merged_into_a_json_value():
+    model = pydantic.create_model("Shop", options=dict[str, Any], mirrors=list[Database], spare=Database | None)
+    texts = {"options": '{"debug":false}', "mirrors": '[{"host":"a"}]', "spare": "null"}
+    secrets = {"options/key": "123", "mirrors/0/password": "p", "spare/password": "q"}
+    settings, _ = folders.load(model, texts | secrets, has_secrets=True)
+    assert (settings.options, settings.spare) == ({"debug": False, "key": "123"}, None)
+    assert settings.mirrors[0].password.get_secret_value() == "p"
+    assert "mirrors/1/password" in rejection(model, texts | {"mirrors/1/password": "p"}, has_secrets=True).message
+
+
+def refuse(value):
+    raise ValueError(f"{value} is weak")
+
+
+def crash(value):
+    raise KeyError(value)
+
+
+@dataclasses.dataclass
+class Checked:
+    password: str
+
+    def __post_init__(self):
+        refuse(self.password)
+
+
+@pytest.mark.parametrize(
+    ("model", "report"),
+    [
+        (pydantic.create_model("M", password=Annotated[str, pydantic.AfterValidator(refuse)]), "password: value error"),
+        (pydantic.create_model("M", password=Annotated[str, pydantic.AfterValidator(crash)]), "rejected with KeyError"),
+        (
+            pydantic.create_model("M", password=Annotated[str, pydantic.Field(min_length=20)]),
+            "password: string too short",
+        ),
+        (msgspec.defstruct("M", [("password", Literal["a"])]), "password: invalid value"),
+        (msgspec.defstruct("M", [("password", int)]), "password: Expected `int`, got `str`"),
+        (Checked, "invalid value"),
+    ],
+)
+def test_no_error_quotes_a_value_if_secrets_are_in_use(model, report):
+    password = "hunter2"
+    error = rejection(model, {"password": password}, has_secrets=True)
+    assert error.report == report
+    assert password not in "".join(traceback.format_exception(error))
+    assert error.__context__ is None
+
+
+def test_only_a_model_with_a_write_only_field_withholds_its_validators_messages():
+    field = Annotated[str, pydantic.AfterValidator(refuse)]
+    assert "a is weak" in rejection(pydantic.create_model("M", name=field), {"name": "a"}).report
+    error = rejection(pydantic.create_model("M", name=field, db=(list[Database], [])), {"name": "a"})
+    assert error.message == error.report == "name: value error"
+
+
+@dataclasses.dataclass
+class Pool:
+    size: int = 1
+    idle: int = 0
+
+
+class PydanticPool(pydantic.BaseModel):
+    size: int = 1
+    idle: int = 0
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        dataclasses.make_dataclass("M", [("pool", Pool, dataclasses.field(default_factory=lambda: Pool(idle=5)))]),
+        msgspec.defstruct("M", [("pool", Pool, msgspec.field(default_factory=lambda: Pool(idle=5)))]),
+        pydantic.create_model("M", pool=(PydanticPool, pydantic.Field(default_factory=lambda: PydanticPool(idle=5)))),
+        pydantic.create_model("M", pool=(dict[str, int], {"size": 1, "idle": 5})),
+    ],
+)
+def test_a_key_that_discards_a_nested_default_draws_a_warning(model):
+    (warning,) = folders.load(model, {"pool/size": "2"})[1]
+    assert warning.endswith(": pool/idle")
+    assert folders.load(model, {"pool/size": "2", "pool/idle": "0"})[1] == folders.load(model, {})[1] == []
+
+
+def test_a_text_that_looks_like_another_type_draws_a_warning():
+    model = dataclasses.make_dataclass("M", [("options", dict[str, Any]), ("name", str)])
+    texts = {"options/debug": "false", "options/hosts": '["a"]', "options/mode": "fast", "name": "null"}
+    untyped, null = folders.load(model, texts)[1]
+    assert untyped.endswith(": options/debug, options/hosts")
+    assert null.endswith(": name")
