@@ -44,45 +44,24 @@ class Kind(NamedTuple):
     draw: Callable[[], Any]
 
 
+UNCLEAR = ["no", "010", "08540", "1_000", "2027-01-05"]
 TEXTS = [
-    *[
-        "db.example",
-        "010",
-        "1.10",
-        "no",
-        "on",
-        "true",
-        "1e3",
-        "0x1F",
-        "1_000",
-        "2027-01-05",
-        "12:30",
-        "5432",
-        "é",
-        "a/b",
-        ".5",
-        ".inf",
-    ],
+    *UNCLEAR,
+    *("db.example", "1.10", "on", "true", "1e3", "0x1F", "12:30", "5432", "é", "a/b", ".5", ".inf"),
     *("two words", '""', '"null"', '"[1, 2]"', '"{}"', '"a\\nb"', '" x "', "'5'", "9" * 25),
 ]
 UNTYPED = [
-    *[
-        "false",
-        "True",
-        "5",
-        "-1.5",
-        "1.10",
-        "text",
-        "null",
-        "~",
-        "0x1F",
-        ".5",
-        "no",
-        "010",
-        "08540",
-        "1_000",
-        "2027-01-05",
-    ],
+    *UNCLEAR,
+    "false",
+    "True",
+    "5",
+    "-1.5",
+    "1.10",
+    "text",
+    "null",
+    "~",
+    "0x1F",
+    ".5",
     '"false"',
     '"5"',
     '""',
@@ -166,7 +145,7 @@ class Generator:
             case 1:
                 return {name: self.anything(depth + 1) for name in self.names()}
         spelling = self.random.choice(UNTYPED)
-        return Scalar(spelling, "ambiguous" if spelling in {"no", "010", "08540", "1_000", "2027-01-05"} else "typed")
+        return Scalar(spelling, "ambiguous" if spelling in UNCLEAR else "typed")
 
     def model(self, depth, tag=None):
         """The alternatives of a union draw from the same few names, so that one name gets different types."""

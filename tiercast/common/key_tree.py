@@ -3,7 +3,7 @@
 A nested mapping is a folder, so `{"db": {"port": 5432}}` is the key `db/port`. A list is one JSON value. All names here
 are relative to the folder.
 
-Invariant: the coordinator and the clients read a stored text only with `decode`, so they agree on its meaning.
+Invariant: the coordinator and the clients read a stored text only with `decode_as`, so they agree on its meaning.
 """
 
 import re
@@ -39,7 +39,7 @@ _IMPLIED_TYPES: Final = {
 
 
 class ShapeError(errors.UsageError):
-    """The keys have no document, or the document has no keys. The message never contains a value."""
+    """The keys have no document. The message never contains a value."""
 
 
 def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
@@ -59,25 +59,6 @@ def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
             folder = folder.setdefault(part, {})
         folder[last] = keys[name]
     return document
-
-
-def flatten(document: Mapping[Any, Any], folder: str = "") -> dict[str, str]:
-    """Return the keys of a document with their texts. A string is stored as it is, so pass a scalar as a string to keep
-    its spelling. Any other value is stored as JSON, including an empty mapping, which would otherwise leave no trace.
-    """
-    if folder.count("/") >= MAX_DEPTH:
-        raise ShapeError(f"the document is nested too deeply (limit {MAX_DEPTH} levels)")
-    keys: dict[str, str] = {}
-    for name, value in document.items():
-        if not isinstance(name, str) or not name or "/" in name:
-            where = f" in {folder!r}" if folder else ""
-            hint = "a name must be a non-empty text without a slash; write a folder as a nested mapping"
-            raise ShapeError(f"invalid name {name!r}{where}", hint=hint)
-        if isinstance(value, Mapping) and value:
-            keys |= flatten(value, f"{folder}{name}/")
-        else:
-            keys[folder + name] = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-    return keys
 
 
 def decode_folder(keys: Mapping[str, str], root: Schema) -> dict[str, Any]:

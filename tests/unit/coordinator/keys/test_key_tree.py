@@ -9,6 +9,8 @@ import msgspec
 import pydantic
 import pytest
 
+from coordinator.cli.commands.keys import kv_file
+from coordinator.cli.output import findings
 from tiercast.common import key_tree
 
 
@@ -107,10 +109,10 @@ def test_a_recursive_struct_is_decoded_at_any_depth():
 
 def test_a_document_survives_the_round_trip():
     document = {"name": "on", "note": None, "hosts": ["ä"], "db": {"port": 1}, "limits": {}, "debug": True}
-    keys = key_tree.flatten(document)
+    keys = kv_file.parse("file", msgspec.json.encode(document).decode())
     assert keys == {"name": "on", "note": "null", "hosts": '["ä"]', "db/port": "1", "limits": "{}", "debug": "true"}
     assert key_tree.decode_folder(keys, SCHEMA) == document
-    assert key_tree.flatten(key_tree.nest(keys)) == keys
+    assert kv_file.parse("file", msgspec.json.encode(key_tree.nest(keys)).decode()) == keys
 
 
 def test_placeholders_of_folders_are_not_settings():
@@ -126,10 +128,11 @@ def test_keys_without_a_document_are_rejected(names):
     assert "hunter2" not in str(raised.value)
 
 
-@pytest.mark.parametrize("name", ["", "a/b", 1, None])
+@pytest.mark.parametrize("name", ["", "a/b"])
 def test_a_name_that_is_no_part_of_a_key_is_rejected(name):
-    with pytest.raises(key_tree.ShapeError, match="db/"):
-        key_tree.flatten({"db": {name: "x"}})
+    with pytest.raises(findings.InvalidError) as raised:
+        kv_file.parse("file", f"db: {{{name!r}: x}}")
+    assert "db/" in raised.value.findings[0].message
 
 
 @pytest.mark.parametrize("reference", ["other.json", "#/$defs/Missing", "#anchor"])
