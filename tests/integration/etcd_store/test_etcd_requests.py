@@ -139,6 +139,25 @@ async def test_a_put_and_a_get_take_one_request_and_a_free_lock_takes_six(cluste
     assert await api.user_keys() == {b"/kv/a": b"second"}
 
 
+@pytest.mark.parametrize("by_user", [True, False])
+async def test_a_large_lease_ends_at_one_revision_and_an_expiry_is_conditional_on_the_term(api, store, by_user):
+    lease = (await api.ok(V.KV_GRANT, kv.Grant(ttl_s=600)))["lease"]
+    puts = tuple(kv.Operation(op="put", key=f"big/{number}", value="", lease=lease) for number in range(400))
+    await api.ok(V.KV_TXN, kv.Txn(success=puts))
+    send, deleted_before_revocation = store._send_exactly_once, []
+
+    async def note(path, *arguments):
+        deleted_before_revocation.append(len(await api.user_keys()) == 1)
+        await send(path, *arguments)
+
+    store._send_exactly_once = note
+    with contextlib.closing(store.watch(b"/kv/big/", api.revision + 1)) as watch:
+        await (api.ok(V.KV_REVOKE, {"lease": lease}) if by_user else api.served.ctx.kv.revoke(lease))
+        events = (await watch.next()).events
+    assert (len(events), len({event.item.mod_revision for event in events})) == (400, 1)
+    assert deleted_before_revocation == [not by_user]
+
+
 async def test_the_etcd_port_needs_no_request_for_the_header_of_a_known_revision(cluster, api, store):
     with counted(cluster) as requests:
         header = await service.build_header(api.served.ctx, rpc_pb2.ResponseHeader, 7)

@@ -18,6 +18,7 @@ from tiercast import errors
 FIRST_PAGE: Final = 32  # at most 32 MiB with values of 1 MiB; usually much less
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PAGE_KEYS: Final = 1024
+SMALL_BYTES: Final = 32 * 1024  # a page of such values arrives well within the deadline of a call
 # Without a cache, a chunk would be fetched once for each of its many values.
 CACHE_BYTES: Final = 16 * 1024 * 1024
 
@@ -65,15 +66,18 @@ class Reader:
         """Implement `port.External.get_earlier`."""
         found: list[port.KeyValue | None] = []
         while page := wanted[len(found) : len(found) + FIRST_PAGE]:
+            is_small = bool(found) and all(len(one.value) < SMALL_BYTES for one in found[-FIRST_PAGE:] if one)
             try:
-                found += await self._get_page(page)
+                found += await self._get_page(page, is_small=is_small)
             except errors.ConflictError:  # one compacted revision fails the request, and the oldest one is first
                 found += [None] * (bisect.bisect_right(wanted, page[0][1], key=lambda one: one[1]) - len(found))
         return found
 
-    async def _get_page(self, page: Sequence[tuple[bytes, int]]) -> list[port.KeyValue | None]:
+    async def _get_page(self, page: Sequence[tuple[bytes, int]], *, is_small: bool) -> list[port.KeyValue | None]:
         queries = [(self._root.to_etcd_key(key), self._root.etcd_revision(revision)) for key, revision in page]
-        request = {"success": [{"request_range": {"key": key, "revision": revision}} for key, revision in queries]}
+        # With a limit of 1, the request may use gRPC, which is twice as fast but does not wait for a large response.
+        ranges = [{"key": key, "revision": revision, "limit": int(is_small)} for key, revision in queries]
+        request = {"success": [{"request_range": one} for one in ranges]}
         answer = await self._gateway.call(messages.TXN, request, messages.Txn)
         stored = ((done.response_range or messages.Range()).kvs for done in answer.responses)
         return [
