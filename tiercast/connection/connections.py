@@ -8,16 +8,17 @@ import collections
 import contextlib
 import errno
 import functools
+import itertools
 import os
 import socket
 import ssl
 import time
 import weakref
-from collections.abc import Callable, Mapping
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Any, TypeVar
 
 from tiercast.common import redaction
-from tiercast.connection import http_messages, http_proxy, proxy
+from tiercast.connection import failover, http_messages, http_proxy, lanes, proxy, retry
 from tiercast.connection.portable import ownership, runtimes
 
 IDLE_CONNECTIONS = 16  # for each server; a client that needs more at one time closes the others
@@ -25,6 +26,7 @@ _RECEIVE_BYTES = 64 * 1024
 
 _T = TypeVar("_T")
 Server = tuple[str, int]
+_Address = tuple[Any, ...]  # one result of `socket.getaddrinfo`
 
 _failed_proxies: dict[tuple[str, str], str] = {}
 """Maps a pair of a proxy and a server to the reason why the proxy could not reach the server. An entry is added
@@ -80,46 +82,55 @@ class Connection:
     async def _open(
         self, runtime: runtimes.Runtime, timeout_s: float, silent_s: int, through: http_proxy.Proxy | None
     ) -> None:
-        started_at = time.monotonic()
-        with await _connect(runtime, through.address if through else self.server, timeout_s) as plain:
-            self.round_trip_s = time.monotonic() - started_at
-            if through:
-                await runtimes.send_all(runtime, plain, through.request(self.target), timeout_s)
-                response = http_proxy.Response()
-                while not response.feed(await runtimes.receive(runtime, plain, timeout_s)):
-                    pass
-            await runtimes.send_all(runtime, plain, self._preface, timeout_s)
-            if silent_s:
-                _enable_tcp_keepalive(plain, silent_s)
-            self._socket = ownership.register(
-                self._tls.wrap_socket(plain, server_hostname=self.server[0], do_handshake_on_connect=False)
-            )
-        try:
-            await self._run_tls_operation(runtime, self._socket.do_handshake, timeout_s)
-        except BaseException:
-            self.close()
-            raise
-
-    async def _run_tls_operation(self, runtime: runtimes.Runtime, operation: Callable[[], _T], timeout_s: float) -> _T:
-        deadline = time.monotonic() + timeout_s
-        while True:
+        async def open_at(lane: runtimes.Runtime, address: _Address) -> tuple[ssl.SSLSocket, float]:
+            started_at = time.monotonic()
+            with ownership.register(socket.socket(*address[:3])) as plain:
+                await _connect(lane, plain, address[4], timeout_s)
+                round_trip_s = time.monotonic() - started_at
+                if through:
+                    await runtimes.send_all(lane, plain, through.request(self.target), timeout_s)
+                    response = http_proxy.Response()
+                    while not response.feed(await runtimes.receive(lane, plain, timeout_s)):
+                        pass
+                await runtimes.send_all(lane, plain, self._preface, timeout_s)
+                if silent_s:
+                    _enable_tcp_keepalive(plain, silent_s)
+                name = self.server[0].removesuffix(".")  # a final dot concerns only DNS, and no certificate has it
+                secured = self._tls.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False)
             try:
-                return operation()
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as need:
-                write = isinstance(need, ssl.SSLWantWriteError)
-            await runtime.wait(self._socket, max(0.0, deadline - time.monotonic()), write=write)
+                await _run_tls_operation(lane, ownership.register(secured), secured.do_handshake, timeout_s)
+            except BaseException:
+                ownership.close(secured)
+                raise
+            return secured, round_trip_s
+
+        addresses = await runtimes.resolve(runtime, *(through.address if through else self.server))
+        self._socket, self.round_trip_s = await _open_first(runtime, addresses, open_at)
+
+    async def read_certificate_names(
+        self, runtime: runtimes.Runtime, tls: ssl.SSLContext, timeout_s: float
+    ) -> list[str]:
+        """Return the names and addresses in the certificate of a server that `open` has rejected. A failed handshake
+        reveals no certificate, so this takes another one, which checks only the issuer and carries no request.
+        """
+        other, tls.check_hostname = Connection(self.server, tls, {}, self._preface), False
+        other.proxy = self.proxy
+        await other.open(runtime, timeout_s)
+        with contextlib.closing(other):
+            certificate: Mapping[str, Any] = other.tls_socket.getpeercert() or {}
+        return [name.strip().lower() for kind, name in certificate.get("subjectAltName", ()) if kind != "URI"]
 
     async def send(self, runtime: runtimes.Runtime, request: bytes, timeout_s: float) -> None:
         """Send a request, and wait until the server starts to respond."""
         remaining = memoryview(request)
         while remaining:
-            sent = await self._run_tls_operation(runtime, functools.partial(self._socket.send, remaining), timeout_s)
-            remaining = remaining[sent:]
+            send = functools.partial(self._socket.send, remaining)
+            remaining = remaining[await _run_tls_operation(runtime, self._socket, send, timeout_s) :]
         await runtime.wait(self._socket, timeout_s)
 
     async def receive(self, runtime: runtimes.Runtime, timeout_s: float) -> bytes:
         """Return the next bytes, or no bytes at the end of the connection."""
-        return await self._run_tls_operation(runtime, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
+        return await _run_tls_operation(runtime, self._socket, lambda: self._socket.recv(_RECEIVE_BYTES), timeout_s)
 
     def is_reusable(self) -> bool:
         """Return whether this idle connection belongs to this process, and the server has neither closed it nor sent
@@ -187,27 +198,61 @@ def _close_all(idle: Mapping[Server, collections.deque[Connection]]) -> None:
                 connections.pop().close()
 
 
-async def _connect(runtime: runtimes.Runtime, server: Server, timeout_s: float) -> socket.socket:
-    """Return a non-blocking TCP connection to the first address of a host that accepts it."""
-    failure = OSError("the host has no address")
-    for family, kind, protocol, _, address in await runtimes.resolve(runtime, *server):
-        with contextlib.ExitStack() as on_failure:
-            try:
-                connection = on_failure.enter_context(ownership.register(socket.socket(family, kind, protocol)))
-                connection.settimeout(0)
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                code = connection.connect_ex(address)
-                if code in {errno.EINPROGRESS, errno.EWOULDBLOCK}:
-                    await runtime.wait(connection, timeout_s, write=True)
-                    code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            except OSError as error:
-                failure = error
-                continue
-            if not code:
-                on_failure.pop_all()
-                return connection
-            failure = OSError(code, os.strerror(code))
-    raise failure
+async def _open_first(
+    runtime: runtimes.Runtime,
+    addresses: Sequence[_Address],
+    open_at: Callable[[runtimes.Runtime, _Address], Awaitable[_T]],
+) -> _T:
+    """Overlap the attempts at a host's addresses as `failover` does for servers, and return the first success.
+
+    IPv6 and IPv4 take turns as in RFC 8305, because a filter often affects a whole family.
+    """
+    turns: collections.defaultdict[int, Iterator[int]] = collections.defaultdict(itertools.count)
+    by_server = {one[4][:2]: one for one in sorted(addresses, key=lambda one: next(turns[one[0]]))}
+    attempts = failover.Attempts(list(by_server), failover.Liveness(), is_repeatable=False, is_long_poll=False)
+    failures, opened = [OSError("the host has no address")], None
+
+    async def attempt(server: Server) -> _T | None:
+        try:
+            return await open_at(running, by_server[server])
+        except OSError as error:
+            failures.insert(0, error)
+            attempts.on_ended(server, time.monotonic(), may_recover=isinstance(error, retry.PASSING))
+            return None
+
+    with contextlib.closing(lanes.Lanes[_T](runtime)) as running:
+        while opened is None:
+            if step := attempts.next_step(time.monotonic()):
+                opened = await running.run(attempt(step.server))
+            elif attempts.is_pending:
+                opened = await running.advance(attempts.deadline)
+            else:  # an address that has responded says more than one that is silent or has no route
+                raise max(failures, key=lambda one: (isinstance(one, ssl.SSLError), isinstance(one, retry.PASSING)))
+    return opened
+
+
+async def _connect(runtime: runtimes.Runtime, plain: socket.socket, address: Server, timeout_s: float) -> None:
+    """Make a socket non-blocking, and connect it."""
+    plain.settimeout(0)
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    code = plain.connect_ex(address)
+    if code in {errno.EINPROGRESS, errno.EWOULDBLOCK}:
+        await runtime.wait(plain, timeout_s, write=True)
+        code = plain.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if code:
+        raise OSError(code, os.strerror(code))
+
+
+async def _run_tls_operation(
+    runtime: runtimes.Runtime, secured: ssl.SSLSocket, operation: Callable[[], _T], timeout_s: float
+) -> _T:
+    deadline = time.monotonic() + timeout_s
+    while True:
+        try:
+            return operation()
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as need:
+            write = isinstance(need, ssl.SSLWantWriteError)
+        await runtime.wait(secured, max(0.0, deadline - time.monotonic()), write=write)
 
 
 def _enable_tcp_keepalive(connected: socket.socket, silent_s: int) -> None:

@@ -25,7 +25,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import clock as clocks
-from tiercast.common import compatibility_modes, limits
+from tiercast.common import compatibility_modes, limits, wording
 from tiercast.connection import (
     api_client,
     client_token,
@@ -76,7 +76,7 @@ class HttpsClient:
         self._environment = environment
         self.addresses = known_addresses.KnownAddresses(context, clock)
         self.token = client_token.ClientToken(context)
-        self._ca, self._tls = context.ca, ownership.PerProcess[dict[type, ssl.SSLContext]](dict)
+        self.ca, self._tls = context.ca, ownership.PerProcess[dict[type, ssl.SSLContext]](dict)
         self._tls.get()[ssl.SSLContext] = _pinned_context(context.ca)
         self.place = context.servers[0]
 
@@ -84,7 +84,7 @@ class HttpsClient:
     def tls(self) -> ssl.SSLContext:
         """The TLS context of this process. Once gevent has replaced `ssl.SSLContext`, an earlier context is useless."""
         by_class = self._tls.get()
-        return by_class.get(ssl.SSLContext) or by_class.setdefault(ssl.SSLContext, _pinned_context(self._ca))
+        return by_class.get(ssl.SSLContext) or by_class.setdefault(ssl.SSLContext, _pinned_context(self.ca))
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request from a blocking program; see `send`."""
@@ -113,7 +113,7 @@ class HttpsClient:
         except runtimes.Interrupted:
             if ask.method != "GET":
                 raise _unknown_outcome(ask, self.place, TimeoutError()) from None
-            raise errors.UnreachableError(f"no answer from {self.place}: timed out") from None
+            raise errors.UnreachableError(f"no answer from {self.place}: timed out{self.addresses.port_note}") from None
 
     async def _send_to_any(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
         return (await self._new_request(runtime, ask).run()).answer
@@ -344,7 +344,8 @@ class _Request:
         except OSError as error:
             # A learned address can belong to somebody else in the client's network.
             if isinstance(error, ssl.SSLCertVerificationError) and client.addresses.is_own(server) and not self._copies:
-                raise _identity_error(connection, error) from error
+                note = client.addresses.port_note
+                raise await _identity_error(self._lanes, connection, error, client.ca, note) from error
             self._record_failure(connection, error)
             return None
         if not self._attempts.on_opened(server, connection.round_trip_s, time.monotonic()):
@@ -425,24 +426,38 @@ class _Request:
                 "check that the server is running; it needs a few seconds to start. "
                 "If its address has changed, run `tiercast context servers URL...`"
             )
-        return errors.UnreachableError(f"no answer from {text}{self._patience.duration_suffix()}", hint=hint)
+        note = "" if self._unknown_host and not self._proxied else self._client.addresses.port_note
+        return errors.UnreachableError(f"no answer from {text}{self._patience.duration_suffix()}{note}", hint=hint)
 
 
-def _identity_error(connection: connections.Connection, error: ssl.SSLCertVerificationError) -> errors.IdentityError:
+async def _identity_error(
+    runtime: runtimes.Runtime,
+    connection: connections.Connection,
+    error: ssl.SSLCertVerificationError,
+    ca: str,
+    note: str,
+) -> errors.IdentityError:
+    reason = connection.explain(error).removesuffix(".") + note
     return errors.IdentityError(
-        f"the certificate of {connection.url} could not be verified for this context: {connection.explain(error)}",
-        hint=_certificate_error_hint(error),
+        f"the certificate of {connection.url} could not be verified for this context: {reason}",
+        hint=await _certificate_error_hint(runtime, connection, error, ca),
     )
 
 
 _NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
 _OTHER_ADDRESS = frozenset({62, 64})  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
+_NAMES = 30  # in a hint; a Kubernetes Service alone has four
 
 
-def _certificate_error_hint(error: ssl.SSLCertVerificationError) -> str:
+async def _certificate_error_hint(
+    runtime: runtimes.Runtime, connection: connections.Connection, error: ssl.SSLCertVerificationError, ca: str
+) -> str:
     if error.verify_code in {_NOT_YET_VALID, _EXPIRED}:
         return "a clock is wrong: compare the output of `date -u` on this machine and on the server"
     if error.verify_code in _OTHER_ADDRESS:
+        with contextlib.suppress(OSError):
+            if names := await connection.read_certificate_names(runtime, _pinned_context(ca), CONNECT_S):
+                return f"use an address for which the certificate is valid: {wording.listing(names, _NAMES)}"
         return (
             "the certificate is for another address; check that this is the address and port of a ws "
             "role (8443 by default)"
@@ -484,20 +499,20 @@ def find_verified_server(servers: Sequence[str], ca: str) -> str:
 
     Raises `IdentityError` if the certificate cannot be verified, and `UnreachableError` if no server responds.
     """
-    tls, failures = _pinned_context(ca), []
+    tls, failures, note = _pinned_context(ca), [], known_addresses.explain_port(servers)
     for server in map(parse_address, servers):
         connection = connections.Connection(server, tls, os.environ)
         try:
             runtimes.run(connection.open(runtimes.BLOCKING, CONNECT_S))
         except ssl.SSLCertVerificationError as error:
-            raise _identity_error(connection, error) from error
+            raise runtimes.run(_identity_error(runtimes.BLOCKING, connection, error, ca, note)) from error
         except OSError as error:
             failures.append(f"{connection.url}: {connection.explain(error)}")
         else:
             connection.close()
             return connection.url
     raise errors.UnreachableError(
-        f"no answer from {'; '.join(failures)}",
+        f"no answer from {'; '.join(failures)}{note}",
         hint="try again when a server is reachable; the context was not changed",
     )
 

@@ -39,6 +39,17 @@ def parse(server: str) -> Server:
     return endpoint.host.lower(), endpoint.port
 
 
+def explain_port(urls: Iterable[str]) -> str:
+    """Return an addition to an error's message if one of these URLs has no port, for which a browser would use 443.
+    It is no hint, because a Python program's traceback shows only the message.
+    """
+    for url in urls:
+        host, port = parse(url)
+        if not url.rstrip("/ ").endswith(f":{port}") and port == limits.PORT_WS:
+            return f"; an address without a port means port {port}, so use {_to_url((host, 443))} for a load balancer"
+    return ""
+
+
 def parse_valid(urls: Iterable[str]) -> list[Server]:
     """Return the distinct hosts and ports of those URLs that are valid."""
     result: dict[Server, None] = {}
@@ -112,6 +123,7 @@ class KnownAddresses:
         self._learned = self._without_own(context.learned_servers)
         self._failed_at: dict[Server, float] = {}
         self._worked: set[Server] = set()
+        self.port_note = explain_port(context.own_servers)
         self.announced = ""
         """The last announcement of a web role."""
         self.unsaved_reason = ""
