@@ -5,3 +5,8 @@ from typing import Final
 VERSION: Final = "0.10.0"
 VERSION_CHARACTERS: Final = 32
 """The maximum length of the version string that a peer reports."""
+
+
+def sort_key(version: str) -> list[tuple[int, str]]:
+    """Order versions by their numbers, so that 0.10.0 comes after 0.9.0."""
+    return [(len(part), part) for part in version.replace("+", ".").split(".")]

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 import click
 import msgspec
 
+from coordinator import program
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session, token_rights
 from coordinator.cli.output import (
     application_text,
@@ -317,7 +318,7 @@ def _servers(console: session.Session, view: base.StatusView, *, wide: bool) -> 
 
 def versions(server: base.ServerView) -> str:
     """Format the version of a server's agent, and those of its older worker processes."""
-    older = ", ".join(sorted(set(server.old_workers.values())))
+    older = ", ".join(sorted(set(server.old_workers.values()), key=program.sort_key))
     return f"{server.program} (workers {older})" if older else server.program
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
+from coordinator import program
 from coordinator.cli.output import condition_text, machine_text, printing, problem_text, rollouts
 from coordinator.support import conditions, states
 from tiercast.api import base, group_states, holds
@@ -168,7 +169,8 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     yield from _pending_restart_lines(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
-            f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}" for name, number in view.programs.items()
+            f"{name or 'before 0.2.0'} on {wording.count(view.programs[name], 'server')}"
+            for name in sorted(view.programs, key=program.sort_key)  # a coordinator of 0.9.0 sorts them as text
         ]
         yield f"Tiercast versions: {wording.listing(version_counts)}; see `tiercast servers -o wide`"
     if view.staged:

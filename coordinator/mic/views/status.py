@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import features, names, program
 from coordinator.config import expansion, topology
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
@@ -399,7 +399,8 @@ def _count_servers_by_version(
     """Return the number of servers for each Tiercast version."""
     facts = ctx.convergence.facts
     linked = (facts[server] for site in wanted for server in sites[names.SiteName(site)] if facts[server].links)
-    return dict(sorted(collections.Counter(item.ack.program for item in linked if item.ack is not None).items()))
+    counts = collections.Counter(item.ack.program for item in linked if item.ack is not None)
+    return {version: counts[version] for version in sorted(counts, key=program.sort_key)}
 
 
 def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:

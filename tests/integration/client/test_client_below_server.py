@@ -95,7 +95,15 @@ def test_a_contexts_file_in_yaml_needs_no_later_import(tmp_path):
     file = tmp_path / "contexts.yaml"
     file.write_text("current: a\ncontexts:\n  a: {server: 'https://127.0.0.1:1', token: t}\n")
     file.chmod(0o600)
-    code = "import sys, tiercast; before = set(sys.modules); tiercast.Client(); assert set(sys.modules) == before"
+    code = """if True:
+        import sys, tiercast
+        before = set(sys.modules)
+        try:
+            tiercast.Client()
+        except tiercast.UsageError as error:
+            assert "no CA certificate" in error.message, error
+        assert set(sys.modules) == before
+    """
     output(code, TIERCAST_CONTEXT_FILE=str(file))
 
 
