@@ -96,6 +96,8 @@ class Validate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     files: tuple[File, ...]
     application: str = ""
     """Validate the active document with this application's section from `files`, as in `Apply.application`."""
+    source: Source | msgspec.UnsetType = msgspec.UNSET
+    """The document to validate if `files` is empty. An HTTP request may then omit `files`."""
 
 
 class Validated(msgspec.Struct, frozen=True):

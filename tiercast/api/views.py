@@ -223,6 +223,8 @@ class Diff(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     old: base.Source | None = None
     new: base.Source | None = None
     full: bool = False
+    source: base.Source | msgspec.UnsetType = msgspec.UNSET
+    """Another name for `new` in an HTTP request."""
 
 
 class Differs(msgspec.Struct, frozen=True):

@@ -152,6 +152,36 @@ def _build_rollout_request(route: routes.Route, parts: parameters.RequestParts) 
     return _build_generic_request(route, msgspec.structs.replace(parts, query={"by_site": "true", **parts.query}))
 
 
+def _build_files_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
+    """Build an upload or a validation. The files of `source` are sent as `files`, which every coordinator knows."""
+    if not parts.body or parameters.document(parts) is not None:
+        return _build_generic_request(route, parts)
+    fields = parameters.decode_body(parts, dict[str, msgspec.Raw])
+    if "source" in fields:
+        source = parameters.decode_body(msgspec.structs.replace(parts, body=bytes(fields["source"])), base.Source)
+        _require_one_source(source)
+        if bytes(fields.get("files", b"")).strip(b"[] \t\r\n"):
+            raise errors.UsageError("the request has both `files` and `source`", hint="send only one of them")
+        if source.files:
+            del fields["source"]
+        elif route.request is base.Upload:
+            raise errors.UsageError("only files can be uploaded", hint="a draft or a revision can be applied as it is")
+        parts = msgspec.structs.replace(parts, body=msgspec.json.encode({**fields, "files": source.files}))
+    return _build_generic_request(route, parts)
+
+
+def _build_diff_request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
+    """Build a comparison. A document in the body, or `source`, stands for `new`."""
+    if parts.body and (file := parameters.document(parts)) is not None:
+        return views.Diff(new=base.Source(files=(file,)))
+    built = typing.cast("views.Diff", _build_generic_request(route, parts))
+    if built.source is msgspec.UNSET:
+        return built
+    if built.new is not None:
+        raise errors.UsageError("the request has both `new` and `source`", hint="send only one of them")
+    return msgspec.structs.replace(built, new=built.source, source=msgspec.UNSET)
+
+
 def _events(_route: routes.Route, parts: parameters.RequestParts) -> msgspec.Struct:
     """Build the request for the event stream. The event to resume after comes from the `Last-Event-ID` header.
     Clients that cannot send headers can use the query parameter `after` instead.
@@ -176,6 +206,9 @@ def _build_revision_request(route: routes.Route, parts: parameters.RequestParts)
 _SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.RequestParts], msgspec.Struct]] = {
     base.WaitRollout: _build_rollout_request,
     base.Show: _build_revision_request,
+    base.Upload: _build_files_request,
+    base.Validate: _build_files_request,
+    views.Diff: _build_diff_request,
     views.Events: _events,
 }
 

@@ -85,7 +85,7 @@ def document(parts: RequestParts) -> base.File | None:
     return base.File(file_name or "document.json", text)
 
 
-_Request = TypeVar("_Request", bound=msgspec.Struct)
+_Request = TypeVar("_Request")
 
 
 def decode_body(parts: RequestParts, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:

@@ -105,7 +105,14 @@ def _build_save_change(
 
 
 async def validate(ctx: context.RequestContext, _caller: context.Caller, request: base.Validate) -> base.Validated:
-    read = await document_source.parse_and_validate(ctx, request.files)
+    source = request.source or base.Source(files=request.files)
+    if source.revision:
+        try:
+            return base.Validated(True, (await document_source.revalidate_revision(ctx, source.revision)).warnings)
+        except document_source.InvalidError as error:
+            return base.Validated(False, error.findings)
+    files = await document_source.draft_files(ctx, source.draft) if source.draft else source.files
+    read = await document_source.parse_and_validate(ctx, files)
     return base.Validated(read.valid, document_source.to_api_faults(read.findings, read.texts))
 
 

@@ -62,7 +62,7 @@ _CHANGE = OPTIONS | {"message", "dry_run"}
 _REVISION = _CHANGE | {"if_revision", "if_generation", "allow_removals"}
 
 OPERATIONS: Mapping[base.Verb, Rule] = {
-    _V.VALIDATE: Rule(Subject.APPLICATION, "application", {"files"}),
+    _V.VALIDATE: Rule(Subject.APPLICATION, "application", {"files", "source"}),
     _V.PLAN: Rule(Subject.APPLICATION, "application", OPTIONS | {"source", "full", "rollback"}),
     _V.APPLY: Rule(Subject.APPLICATION, "application", _REVISION | {"source", "if_digest", "if_base_digest"}),
     _V.ROLLBACK: Rule(Subject.APPLICATION, "application", _REVISION - {"stages_default"} | {"to", "withdraw_staged"}),

@@ -5,11 +5,12 @@ import os
 import re
 import subprocess
 
+import msgspec
 import pytest
 
 import tiercast.testing
 from bench.demo import cluster
-from tests.support import manual
+from tests.support import manual, shops
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
 _CURL = re.compile(r"^```sh\n(curl[^`]*?/api/admin/v1/[^`]*)^```", re.MULTILINE | re.DOTALL)
@@ -53,10 +54,31 @@ def test_the_request_bodies_of_the_api_page_are_accepted(client):
         body = json.loads(text.replace('"TEXT"', json.dumps(document)).replace("d-7f3a", draft["draft"]))
         status, response = post("cfg/plan", body)
         assert (status, response.get("verdict")) == (200, "unchanged"), (text, response)
+        status, response = post("cfg/validate", body)
+        assert (status, response.get("valid")) == (200, True), (text, response)
+        assert post("cfg/diff", body) == post("cfg/diff", {"new": body["source"]})
+        assert post("cfg/revisions", body)[0] == (201 if "files" in text else 400)
     for text in fields:
         path, more = ("cfg/plan", {}) if "full" in text else ("cfg/apply", {"dry_run": True})
         status, response = post(path, {"source": {"revision": 1}, **more, **json.loads(f"{{{text}}}")})
         assert status == 200, (text, response)
+
+
+def test_an_invalid_draft_is_saved_and_its_validation_gives_the_position_of_the_error(client):
+    text = "schema: tiercast/2\nsites: {north: {servers: {n1: 127.9.0.2}, roles: {web: {like: missing}}}}\n"
+    files = [{"name": "system.yaml", "text": text}]
+    status, expected = post("cfg/validate", {"files": files})
+    assert (status, expected["valid"], expected["findings"][0]["line"]) == (200, False, 2)
+    assert post("cfg/validate", {"source": {"files": files}}) == (200, expected)
+    assert post("cfg/diff", {"schema": "tiercast/2", "sites": {"north": {"servers": {"n1": "127.9.0.2"}}}})[0] == 200
+    flat = msgspec.to_builtins(shops.document(80))
+    flat["general"]["master_domain"] = "missing"
+    draft = post("cfg/revisions", flat)[1]
+    status, response = post("cfg/validate", {"source": {"draft": draft["draft"]}})
+    assert (status, response["valid"], response["findings"]) == (200, False, draft["findings"])
+    assert post("cfg/validate", {"source": {"draft": "d-0"}})[0] == 404
+    for body in ({}, {"source": {}}, {"files": files, "source": {"revision": 1}}):
+        assert post("cfg/validate", body)[0] == 400, body
 
 
 def test_the_plan_of_an_applications_rollback_needs_no_source(client):

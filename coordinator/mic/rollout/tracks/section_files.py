@@ -18,13 +18,14 @@ async def validate(ctx: context.RequestContext, caller: context.Caller, request:
     """
     if not request.application:
         return await drafts.validate(ctx, caller, request)
+    source = request.source or base.Source(files=request.files)
     try:
-        document = await routing.with_section(ctx, caller, request.application, base.Source(files=request.files))
+        document = await routing.with_section(ctx, caller, request.application, source)
         reported = document.warnings
     except document_source.InvalidError as error:
         reported = error.findings
     except section_index.UnreadableError as error:
-        texts = {file.name: file.text for file in request.files}
+        texts = {file.name: file.text for file in await document_source.files_of(ctx, source)}
         reported = document_source.to_api_faults([error.finding], texts)
     return base.Validated(not findings.has_errors(reported), reported, request.application)
 
