@@ -242,7 +242,7 @@ class Recorder:
         self.index.add(key_history.Entry(item.key, kind, wall, account or "", revision=item.mod_revision))
 
     def _finish_deletion(self, store_key: bytes, deletion: key_history.Deletion) -> Iterator[None]:
-        if deletion.is_purge and (purged := self.index.keys_in(deletion.ranges)):
+        if deletion.is_purge and (purged := self.index.keys_in(deletion.ranges) | self._removed_schemas(deletion)):
             for start, end in deletion.ranges:
                 bounds = start, end or start + b"\0"
                 self.horizons.advance(key_history.Cause.PURGED, bounds, deletion.revision, deletion.time)
@@ -250,6 +250,12 @@ class Recorder:
                 self.index.remove(slot for slot in self.index.slots.get(key, ()) if slot.revision <= deletion.revision)
                 yield
         self.index.write(commands.Delete(store_key))
+
+    def _removed_schemas(self, purge: key_history.Deletion) -> set[bytes]:
+        """Return the keys of the schemas that the purged folders no longer have."""
+        schemas = self.index.keys_in([(keys.KV_SCHEMAS, commands.prefix_end(keys.KV_SCHEMAS))])
+        removed = (key for key in schemas if self.index.slots[key][-1].type is not _PUT)
+        return {key for key in removed if purge.covers(keys.folder_of_schema(key))}
 
     # --- after missed events ------------------------------------------------------------------------------------------
 
@@ -315,7 +321,7 @@ class Recorder:
         """Remove the histories that have ended long ago with a deletion, or with the removal of their prefix."""
         for slots in [slots for slots in self.index.slots.values() if slots[-1].type is not _Type.PUT]:
             if wall - (last := slots[-1]).time > limits.KV_HISTORY_DELETED_S:
-                key = keys.folder_of_schema(last.key) if last.key.startswith(keys.KV_SCHEMAS) else last.key
+                key = keys.folder_of_schema(last.key)
                 self.horizons.note_expiry(self.prefixes, (key, key + b"\0"), sum(last.place), last.time)
                 self.index.remove(slots)
         self.horizons.merge_old_purges(self.prefixes, wall)

@@ -138,7 +138,7 @@ def _parse_cursor(text: str) -> history_index.Slot | None:
 
 def _to_api_entry(entry: key_history.Entry, encoding: kv.Encoding) -> kv.HistoryEntry:
     is_schema = entry.key.startswith(keys.KV_SCHEMAS)
-    key = keys.folder_of_schema(entry.key) if is_schema else entry.key
+    key = keys.folder_of_schema(entry.key)
     item = key_access.to_api_item(port.KeyValue(key, entry.value or b"", 0, 0, 0), encoding=encoding)
     return kv.HistoryEntry(
         type="schema" if is_schema and entry.type is not key_history.Type.GAP else entry.type.value,

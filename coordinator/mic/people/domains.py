@@ -15,7 +15,7 @@ from coordinator.domains import accounts
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.people import accounts as stored_accounts
 from coordinator.mic.request import context, visibility
-from coordinator.mic.state import key_history
+from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import findings
@@ -174,8 +174,11 @@ async def _describe_keys(store: port.Store, prefix: bytes) -> str:
     """
     if (await store.scan(prefix, limit=1)).items:
         return f"keys under {prefix.decode()}"
+    if (await store.scan(schemas := keys.schema_of_folder(prefix), limit=1)).items:
+        return f"folders with a schema under {prefix.decode()}"
     for records in (key_history.DELETIONS, key_history.ENTRIES):  # in this order, because a deletion becomes entries
-        if any(key_history.concerns(item, prefix) for item in (await store.scan(records)).items):
+        items = (await store.scan(records)).items
+        if any(key_history.concerns(item, one) for item in items for one in (prefix, schemas)):
             return f"the history of deleted keys under {prefix.decode()}"
     return ""
 

@@ -105,7 +105,8 @@ def schema_of_folder(prefix: bytes) -> bytes:
 
 
 def folder_of_schema(key: bytes) -> bytes:
-    return KV + key.removeprefix(KV_SCHEMAS)
+    """Return the owned folder for the key of its schema. Any other key is returned unchanged."""
+    return KV + key.removeprefix(KV_SCHEMAS) if key.startswith(KV_SCHEMAS) else key
 
 
 def revision_record_key(revision: int) -> bytes:

@@ -12,7 +12,7 @@ from coordinator.mic.kv import history
 from coordinator.mic.state import keys
 from coordinator.runtime.store import etcd
 from coordinator.store import commands
-from tests.support import etcd_cluster, history_world, mic_world, owned_world
+from tests.support import builders, etcd_cluster, history_world, mic_world, owned_world, people_world
 from tests.support.owned_world import SHOP
 from tiercast import errors
 from tiercast.api import base, compatibility, kv
@@ -279,6 +279,21 @@ async def test_the_check_of_a_downgrade_names_the_folders_and_the_tokens(world):
     warnings = (await world.call(V.DOWNGRADE, compatibility.CheckDowngrade(release="0.9.0")))["warnings"]
     for words in (("own schemas", "shop/"), ("`schema`", " ci "), ("`reveal`", " till ")):
         assert any(all(word in warning for word in words) for warning in warnings)
+
+
+async def test_a_domain_cannot_leave_a_schema_or_its_history_to_a_later_domain(world):
+    async def remove_domain():
+        return await world.apply(world.served, people_world.without_branch())
+
+    assert (await world.apply(world.served, builders.document()))[0] == ""
+    await world.own({}, {}, prefix="@branch/shop/")
+    await world.call(V.KV_PURGE, kv.Purge(key="@branch/", prefix=True))
+    assert len((await world.read("@branch/", prefix=True)).entries) == 1
+    assert "folders with a schema under /kv/@branch/" in (await remove_domain())[1]["detail"]
+    await world.own(None, {}, prefix="@branch/shop/")
+    assert "history" in (await remove_domain())[1]["detail"]
+    await world.call(V.KV_PURGE, kv.Purge(key="@branch/", prefix=True))
+    assert (await remove_domain())[0] == ""
 
 
 async def test_servers_cannot_get_a_prefix_in_an_owned_folder(world):
