@@ -4,6 +4,7 @@ watching keys, and waiting for a lock.
 
 import base64
 import re
+import shlex
 import urllib.parse
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
@@ -156,7 +157,7 @@ def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
         return errors.NotFoundError(
             f"changes of {name} are {'no longer' if found.entries else 'not'} recorded",
             hint=key_names.leading_slash_hint(key)
-            or f"add `keys: {{history: [{prefix}]}}` to a `tiercast/2` document, and run `tiercast apply`",
+            or f"to record them, an administrator can run `tiercast kv configure {shlex.quote(prefix)} --history`",
         )
     if found.mod_revision:
         return errors.NotFoundError(
@@ -356,12 +357,6 @@ async def wait_for_permit(
             return
         deleted = {key_bytes(event.item) for event in changes.events if event.type == "delete"}
         queued, revision = [item for item in queued if key_bytes(item) not in deleted], changes.revision
-
-
-def wait_for_permit_blocking(
-    client: api_client.Client, lock: str, limit: int, queue: tuple[list[kv.Item], int], left_s: Callable[[], float]
-) -> None:
-    runtimes.run(wait_for_permit(_blocking_sender(client), lock, limit, queue, left_s))
 
 
 def json_safe_text(data: bytes) -> str | None:

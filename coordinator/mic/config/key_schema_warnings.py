@@ -13,7 +13,7 @@ import msgspec
 from coordinator.config import model, published_keys, upward_keys
 from coordinator.config.changes import transition
 from coordinator.config.key_schemas import checking, preparation
-from coordinator.mic.keyspace import key_access
+from coordinator.mic.keyspace import key_access, owned_folders
 from coordinator.mic.request import context
 from coordinator.store import port
 from tiercast import errors
@@ -27,14 +27,36 @@ _MAX_COST: Final = 20 * checking.MAX_COST  # for each schema; other changes of t
 async def for_document(
     ctx: context.RequestContext, caller: context.Caller, document: model.Document
 ) -> list[transition.RuleWarning]:
-    """Return the warnings about each schema that the document adds or changes."""
+    """Return the warnings about each schema that the document adds or changes. Raises the error of
+    `owned_folders.check_document`.
+    """
+    await owned_folders.check_document(ctx.store, ctx.state.document, document)
     active, messages = published_keys.schemas(ctx.state.document), []
     for prefix, schema in published_keys.schemas(document).items():
-        if msgspec.json.encode(schema, order="sorted") != msgspec.json.encode(active.get(prefix), order="sorted"):
+        if _differs(schema, active.get(prefix)):
             shown = upward_keys.format_key(prefix) or prefix.decode()
             notes = (*preparation.prepare(schema).notes, *await _stored_values(ctx, caller, document, prefix))
             messages += [f"schema of {shown}: {note}" for note in notes]
     return [transition.RuleWarning(RULE, message) for message in messages]
+
+
+def for_stages(active: model.Document, staged: model.Document) -> list[transition.RuleWarning]:
+    """Return a warning about each schema that stays in force while the first stages already run without it."""
+    later = published_keys.schemas(staged)
+    return [
+        transition.RuleWarning(
+            RULE,
+            f"schema of {upward_keys.format_key(prefix) or prefix.decode()}: the change takes effect only in the last "
+            "stage, and until then the old schema checks every write; if the earlier stages need new keys or values, "
+            "change the schema first with `tiercast kv configure`",
+        )
+        for prefix, schema in published_keys.schemas(active).items()
+        if _differs(schema, later.get(prefix))
+    ]
+
+
+def _differs(one: object, other: object) -> bool:
+    return msgspec.json.encode(one, order="sorted") != msgspec.json.encode(other, order="sorted")
 
 
 async def _stored_values(

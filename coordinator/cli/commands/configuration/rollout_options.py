@@ -56,6 +56,7 @@ def option(field: str, help_text: str = "") -> Callable[[Any], Any]:
 
 replace = option("replace")
 _shared = options.combine(*(option(field) for field in _FLAGS if field not in {"urgent", "at_once", "replace"}))
+unstaged = options.combine(option("urgent"), option("at_once"), _shared, replace)
 # fmt: off
 given = options.combine(
     option("urgent"),

@@ -19,6 +19,7 @@ from coordinator.cli.commands.keys import (
     kv_programs,
     kv_published,
     kv_requests,
+    kv_schemas,
 )
 from coordinator.cli.output import printing
 from coordinator.host import command_group, yes_option
@@ -47,6 +48,7 @@ _OTHER_COMMANDS = {
     "import": f"{__package__}.kv_copy:import_",
     "history": f"{__package__}.kv_history:history",
     "revert": f"{__package__}.kv_history:revert",
+    "readers": f"{__package__}.kv_readers:list_readers",
     "configure": f"{__package__}.kv_configure:configure",
     "drop-history": f"{__package__}.kv_history:drop_history",
     "send": f"{__package__}.kv_outbox:send",
@@ -89,8 +91,8 @@ def get(  # noqa: PLR0913 one for each option
     """Read one key, or all keys with a prefix.
 
     For a single key, the command prints only the value. With --prefix, the command prints a table of keys and
-    values. To read all keys, give --prefix without KEY. To save a value byte for byte, use `-o value > FILE`. If
-    you read a single key that does not exist, the exit code is 1.
+    values, which hides the values that a schema marks as `writeOnly`. To read all keys, give --prefix without KEY. To
+    save a value byte for byte, use `-o value > FILE`. If you read a single key that does not exist, the exit code is 1.
 
     With --local, the command reads a published key from the local server's copy, or a key that the server reports.
     It needs neither a token nor a network connection.
@@ -123,7 +125,8 @@ def get(  # noqa: PLR0913 one for each option
     elif form == "value" or (form == "plain" and not prefix):
         kv_listing.print_values(console, noted(), alone=form == "value" and not prefix and not console.compatible)
     else:
-        kv_listing.print_table(console, noted())
+        schemas = kv_schemas.read(console, key) if socket is None and first[0].items else kv_schemas.Schemas()
+        kv_listing.print_table(console, noted(), schemas)
     kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
     return exits.Exit.OK if any(sizes) else _report_nothing_found(console, key, prefix=prefix)
 

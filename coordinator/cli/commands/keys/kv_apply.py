@@ -1,78 +1,183 @@
 """Defines `tiercast kv apply`, which makes a folder of keys match a file, and prints a folder as such a file."""
 
+import contextlib
+import functools
+import os
 import pathlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
+import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_changes, kv_checks, kv_file, kv_requests
+from coordinator.cli.commands.keys import kv_changes, kv_file, kv_requests, kv_schema_file, kv_schemas
+from coordinator.cli.output import findings
+from coordinator.config.key_schemas import preparation
 from tiercast import errors
-from tiercast.api import kv
+from tiercast.api import base, kv
 from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
+from tiercast.connection import api_client, key_requests
 
 _USE_LINES = "`tiercast kv export` without -o can copy any keys"
 
 
 @click.command(
     epilog=options.examples(
-        "tiercast kv apply production.yaml shop/ --prune",
+        "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune --wait",
         "tiercast kv apply production.yaml shop/ --prune --dry-run --detailed-exitcode",
     )
 )
-@click.argument("source", metavar="FILE", type=click.Path())
+@click.argument("source", metavar="FILE...", nargs=-1, type=click.Path())
 @click.argument("prefix")
-@click.option("--prune", is_flag=True, help="Delete the keys that the file lacks, unless they have a TTL or a lease.")
+@click.option("--prune", is_flag=True, help="Delete the keys that the files lack, unless they have a TTL or a lease.")
+@click.option("--schema", metavar="FILE", help="Give the folder this JSON Schema, which makes it an owned folder.")
+@click.option("--no-schema", is_flag=True, help="Remove the folder's own schema.")
 @kv_changes.review_options
-def apply(source: str, prefix: str, *, prune: bool, **review: Any) -> int:  # noqa: ANN401 the fields of `Review`
-    """Make the keys in the folder PREFIX match a YAML or JSON file.
+def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, and the fields of `Review`
+    """Make the keys in the folder PREFIX match YAML or JSON files.
 
-    The command shows the difference, asks for confirmation, and writes one transaction. If one of those keys has
-    changed in the meantime, nothing is written and the exit code is 4. To get a first FILE, run `tiercast kv export
-    PREFIX -o yaml`.
+    Later files override earlier ones. The command shows the difference, asks for confirmation, and writes the keys and
+    the schema in one transaction. If the difference has changed in the meantime, nothing is written and the exit code
+    is 4. To get a first FILE, run `tiercast kv export PREFIX -o yaml`.
+
+    With --wait in an owned folder, the exit code is 5 if a program rejects the settings, and 6 if a program or a
+    reachable server has not answered. In any other folder, --wait works as for `kv put`.
     """
-    console = session.current()
+    console, schema = session.current(), given.pop("schema")
+    _check_arguments(console, source, prefix, schema, no_schema=no_schema)
+    folder, text = (
+        _to_folder(prefix),
+        None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode(),
+    )
+    change = kv.SchemaChange(prefix=folder, text=text) if text or no_schema else None
+    layers = _read_layers(console, source, folder, text or "")
+    if prune and layers.blank and len(source) > 1:
+        raise errors.RefusedError(
+            f"{layers.blank[0]} is empty, so --prune could delete the keys that it should contain",
+            hint="leave out the file, or write {} into it",
+        )
+    make_plan = functools.partial(_plan, console, folder, layers, change, prune=prune)
+    plan = make_plan()
+    if text and plan.schemas.change:
+        plan.notes += [f"note: {note}" for note in preparation.prepare(msgspec.json.decode(text)).notes]
+    with contextlib.suppress(errors.TiercastError):  # the difference is right without them
+        plan.authors = _read_authors(console, folder, plan.changes)
+    return kv_changes.review_and_write(console, plan, make_plan, kv_changes.Review(**given))
+
+
+def _check_arguments(
+    console: session.Session, files: Sequence[str], prefix: str, schema: str | None, *, no_schema: bool
+) -> None:
+    if not files:
+        raise errors.UsageError("FILE or PREFIX is missing", hint="give the files first, and then the prefix")
     if not prefix.strip():
         raise errors.UsageError("PREFIX is empty", hint=f"name a folder, or {key_names.ROOT} for all keys")
-    folder, texts = _to_folder(prefix), _read_file(console, source)
-    if prune and not texts:
+    if not prefix.endswith("/") and os.path.isfile(prefix):  # noqa: PTH113 it never raises
+        if len(files) > 1 or schema is not None:
+            raise errors.UsageError(f"the last argument must be PREFIX, but {prefix} is a file", hint="add the folder")
+        console.message(f"warning: {prefix} is taken as PREFIX, although it names a file")
+    if schema is not None and no_schema:
+        raise errors.UsageError("--schema and --no-schema cannot be used together")
+    if [*files, schema].count("-") > 1:
+        raise errors.UsageError("only one file can be read from standard input")
+
+
+def _read_layers(console: session.Session, files: Sequence[str], folder: str, schema: str) -> kv_file.Layers:
+    """Raises `InvalidError`, which quotes the files only if they are known not to contain a password."""
+    try:
+        return kv_file.read([_read_file(console, one) for one in files])
+    except findings.InvalidError as error:
+        texts, error.texts = error.texts, {}
+        with contextlib.suppress(errors.TiercastError):
+            if not any(
+                "writeOnly" in text for text in (schema, *(one.text for one in kv_schemas.read(console, folder).stored))
+            ):
+                error.texts = texts
+        raise
+
+
+def _plan(
+    console: session.Session, folder: str, layers: kv_file.Layers, change: kv.SchemaChange | None, *, prune: bool
+) -> kv_changes.Plan:
+    usage, stored = kv_requests.read_usage(console), kv_changes.read_keys(console, folder)
+    plan = kv_changes.Plan(folder, _read_schemas(console, folder, change, usage))
+    wanted = kv_file.to_keys(layers, folder, plan.schemas.resulting.stored)
+    if prune and not wanted.texts:
         raise errors.RefusedError(
             f"the file contains no keys, so --prune would empty {kv_changes.format_key(folder.encode())}",
             hint="to delete all keys of the folder, use `tiercast kv del --prefix`",
         )
-    if not texts:
-        console.message("warning: the file contains no keys")
-    desired = {(folder + name).encode(): text.encode() for name, text in texts.items()}
-    usage, stored = kv_requests.read_usage(console), kv_changes.read_keys(console, folder)
+    plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
+    desired = {(folder + name).encode(): text.encode() for name, text in wanted.texts.items()}
     _check_names(folder, desired, usage)
-    changes = [one for key, new in desired.items() if (one := kv_changes.Change(key, stored.get(key), new)).is_needed]
-    others = _without_transient(console, {key: item for key, item in stored.items() if key not in desired}, usage)
-    unlisted = [key for key in others if not _is_placeholder(key, others[key], desired)]
+    changes = (kv_changes.Change(key, stored.items.get(key), new) for key, new in desired.items())
+    plan.changes += [one for one in changes if one.is_needed]
+    others = _without_transient(
+        {key: item for key, item in stored.items.items() if key not in desired}, usage, plan.notes
+    )
+    folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
+    unlisted = [key for key, item in others.items() if not _is_placeholder(key, item, folders)]
     if prune:
-        changes += [kv_changes.Change(key, others[key], None) for key in unlisted]
+        plan.changes += [kv_changes.Change(key, others[key], None) for key in unlisted]
     else:
-        kv_changes.note_keys(console, unlisted, "the file lacks {}, which only --prune would delete")
-    kept = (key for key, item in stored.items() if not key_names.is_named_after_lease(item.name, item.lease))
-    result = {key: stored[key].data for key in set(kept).difference(change.key for change in changes)} | desired
-    kv_checks.check_folder(console, usage, folder.encode(), dict(sorted(result.items())))
-    return kv_changes.review_and_write(console, folder, changes, kv_changes.Review(**review))
+        plan.note(unlisted, "the file lacks {}, which only --prune would delete")
+    has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
+    if prune or has_schema or plan.schemas.change:
+        kv_changes.check_and_guard(console, plan, usage, stored)
+    return plan
+
+
+def _read_schemas(
+    console: session.Session, folder: str, change: kv.SchemaChange | None, usage: kv.Usage
+) -> kv_schemas.Schemas:
+    schemas = kv_schemas.read(console, folder)
+    if change is None:
+        return schemas
+    if change.text is not None and not (schemas.is_supported and usage.guarded_keys):
+        raise errors.RefusedError("the system runs an older version without owned folders", hint=api_client.OLDER)
+    if (owner := schemas.find_owner(folder)) is not None and owner.prefix != folder:
+        name = kv_changes.format_key(owner.prefix.encode())
+        raise errors.RefusedError(f"the folder is part of the owned folder {name}", hint=f"change the schema of {name}")
+    if change.text is None and owner is None:
+        console.message("warning: --no-schema removes nothing, because the folder has no schema of its own")
+    return schemas.with_change(change)
+
+
+def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_changes.Change]) -> dict[bytes, str]:
+    """Return the other accounts that have made the last change of these keys, as far as the history knows."""
+    if not 0 < len(changes) <= limits.KV_TXN_CONDITIONS:
+        return {}
+    client = console.client()
+    recent = client.call(key_requests.get("history", {"key": folder, "prefix": True})).as_(kv.History)
+    if not recent.entries:
+        return {}
+    newest = {key_requests.key_bytes(one): one for one in reversed(recent.entries) if one.type != "schema"}
+    own, authors = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name, dict[bytes, str]()
+    for change in changes:
+        if (entry := newest.get(change.key)) is None and recent.next:
+            query = {"key": key_requests.to_base64(change.key), "encoding": "base64", "limit": 1}
+            entry = next(iter(client.call(key_requests.get("history", query)).as_(kv.History).entries), None)
+        if entry is not None and entry.account not in {"", own}:
+            is_last_change = entry.revision == change.revision if change.old else entry.type == "delete"
+            authors |= {change.key: entry.account} if is_last_change else {}
+    return authors
 
 
 def print_folder(console: session.Session, prefix: str, form: str) -> int:
     """Print a folder as a file for `kv apply`. Raises `RefusedError` if no file can hold the keys."""
-    folder = _to_folder(prefix)
-    stored = _without_transient(console, kv_changes.read_keys(console, folder), kv_requests.read_usage(console))
+    folder, notes = _to_folder(prefix), list[str]()
+    stored = _without_transient(kv_changes.read_keys(console, folder).items, kv_requests.read_usage(console), notes)
     if binary := [key for key, item in stored.items() if item.encoding]:
         raise errors.RefusedError(f"these keys are not text: {kv_changes.list_keys(binary)}", hint=_USE_LINES)
     texts = key_tree.drop_placeholders({item.key.removeprefix(folder): item.value for item in stored.values()})
     try:
-        console.raw(kv_file.format_file(texts, form))
+        console.raw(kv_file.format_file(texts, form, folder, kv_schemas.read(console, folder).stored))
     except key_tree.ShapeError as error:
         raise errors.RefusedError(error.message, hint="; ".join(filter(None, (error.hint, _USE_LINES)))) from None
     markers = [key for key, item in stored.items() if item.key.removeprefix(folder) not in texts]
-    kv_changes.note_keys(console, markers, "left out {} marking a folder")
-    console.message(f"exported {wording.count(len(texts), 'key')}")
+    notes += kv_changes.describe_keys(markers, "left out {} marking a folder")
+    console.message("\n".join((*notes, f"exported {wording.count(len(texts), 'key')}")))
     return exits.Exit.OK
 
 
@@ -81,7 +186,8 @@ def _to_folder(prefix: str) -> str:
     return key_names.absolute(prefix).removesuffix("/") + "/"
 
 
-def _read_file(console: session.Session, source: str) -> dict[str, str]:
+def _read_file(console: session.Session, source: str) -> tuple[str, str]:
+    """Return the name and the text of a file."""
     try:
         if source == "-":
             data = console.stdin.read(limits.DOCUMENT_BYTES + 1)
@@ -90,13 +196,13 @@ def _read_file(console: session.Session, source: str) -> dict[str, str]:
                 data = file.read(limits.DOCUMENT_BYTES + 1)
     except OSError as error:
         raise errors.UsageError(
-            f"cannot read {source}: {redaction.reason(error)}", hint="give the file first, and then the prefix"
+            f"cannot read {source}: {redaction.reason(error)}", hint="give the files first, and then the prefix"
         ) from error
     name = "<stdin>" if source == "-" else source
     if len(data) > limits.DOCUMENT_BYTES:
         raise errors.TooLargeError(f"{name} is too large (limit {limits.DOCUMENT_BYTES} bytes)")
     try:
-        return kv_file.parse(name, decoding.document(data))
+        return name, decoding.document(data)
     except decoding.NotTextError as error:
         raise errors.UsageError(f"{name} is {error.message}", hint=error.hint) from None
 
@@ -113,19 +219,15 @@ def _check_names(folder: str, desired: Mapping[bytes, bytes], usage: kv.Usage) -
         raise errors.NotAllowedError(f"only their server can write these keys: {kv_changes.list_keys(foreign)}")
 
 
-def _without_transient(
-    console: session.Session, stored: Mapping[bytes, kv.Item], usage: kv.Usage
-) -> dict[bytes, kv.Item]:
-    """Leave out the keys that programs and servers maintain, and say so."""
+def _without_transient(stored: Mapping[bytes, kv.Item], usage: kv.Usage, notes: list[str]) -> dict[bytes, kv.Item]:
+    """Leave out the keys that programs and servers maintain, and add a note about them."""
     matcher = kv_changes.match_server_keys(usage)
     lasting = {key: item for key, item in stored.items() if not item.lease and not matcher.matching_prefix(key)}
     skipped = [key for key in stored if key not in lasting]
-    kv_changes.note_keys(console, skipped, "ignored {} with a TTL or a lease, or written by a server")
+    notes += kv_changes.describe_keys(skipped, "ignored {} with a TTL or a lease, or written by a server")
     return lasting
 
 
-def _is_placeholder(key: bytes, item: kv.Item, desired: Mapping[bytes, bytes]) -> bool:
-    """Return whether a stored key only stands for one of the file's folders."""
-    if (key.endswith(b"/"), item.data) not in {(True, b""), (False, b"{}")}:
-        return False
-    return key.endswith(b"/") or any(other.startswith(key + b"/") for other in desired)
+def _is_placeholder(key: bytes, item: kv.Item, folders: set[bytes]) -> bool:
+    """Return whether a stored key only stands for a folder."""
+    return item.data == b"" if key.endswith(b"/") else item.data == b"{}" and key in folders

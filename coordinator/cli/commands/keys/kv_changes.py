@@ -1,28 +1,34 @@
 """Shows a set of changes to keys, asks for confirmation, and writes them in one transaction.
 
 Invariant: either all changes are written at one revision, or none. Each change requires that its key is still as shown.
+If the result depends on the folder's other keys, a guard requires that no other such command has changed them.
 """
 
 import collections
 import dataclasses
+import functools
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_published, kv_requests
+from coordinator.cli.commands.keys import kv_checks, kv_published, kv_readers, kv_requests, kv_schemas
 from coordinator.cli.output import printing
 from coordinator.config import upward_keys
 from coordinator.config.changes import line_diff, text_rendering
+from coordinator.config.key_schemas import checking
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import key_names, limits, wording
-from tiercast.connection import key_requests
+from tiercast.common import backoff, key_names, limits, wording
+from tiercast.connection import api_client, key_requests
 
 INLINE_CHARACTERS: Final = 100  # a longer value is shown below its key
+ATTEMPTS: Final = 50  # in each round, one of the competing commands succeeds
+STRICT_ATTEMPTS: Final = 2  # after these, a busy key in the folder no longer fails the guard
+_PAUSES_S: Final = (0.02, 0.5)  # the first and the longest
 _SIGNS: Final = {"create": "+", "update": "~", "delete": "-"}
 _COLOURS: Final = {"+": "32", "~": "33", "-": "31", "@": "36"}
 
@@ -51,6 +57,42 @@ class Change(NamedTuple):
         return 0 if self.old is None else self.old.mod_revision
 
 
+class Stored(NamedTuple):
+    """The keys with an absolute prefix, all at one revision."""
+
+    prefix: str
+    revision: int
+    items: dict[bytes, kv.Item]
+
+
+@dataclasses.dataclass
+class Plan:
+    """What a command would write below an absolute prefix."""
+
+    prefix: str
+    schemas: kv_schemas.Schemas
+    changes: list[Change] = dataclasses.field(default_factory=list)
+    guard: kv.FolderGuard | None = None
+    notes: list[str] = dataclasses.field(default_factory=list)
+    authors: Mapping[bytes, str] = dataclasses.field(default_factory=dict)
+    """The other accounts whose changes would be overwritten."""
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.changes and self.schemas.change is None
+
+    @property
+    def is_owned(self) -> bool:
+        return any(one.find_owner(self.prefix) for one in (self.schemas, self.schemas.resulting))
+
+    @property
+    def old_schema(self) -> str | None:
+        return self.schemas.own_text(self.schemas.change.prefix) if self.schemas.change else None
+
+    def note(self, keys: Sequence[bytes], text: str) -> None:
+        self.notes += describe_keys(keys, text)
+
+
 @dataclasses.dataclass(frozen=True)
 class Review:
     """The values of `review_options`."""
@@ -66,16 +108,19 @@ review_options: Final = options.combine(
     options.dry_run,
     click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are changes."),
     options.yes,
-    kv_published.wait_options,
+    functools.partial(
+        kv_published.wait_options,
+        text="Wait until the programs that read an owned folder have answered, and until every reachable server has "
+        "stored published keys.",
+    ),
     options.system,
     printing.output_option("plain", "json", "yaml"),
 )
 
 
-def read_keys(console: session.Session, key: str, *, prefix: bool = True) -> dict[bytes, kv.Item]:
-    """Return the keys with a prefix, all at one revision."""
-    items = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix}).items
-    return {key_requests.key_bytes(item): item for item in items}
+def read_keys(console: session.Session, key: str, *, prefix: bool = True) -> Stored:
+    found = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix})
+    return Stored(key_names.absolute(key), found.revision, {key_requests.key_bytes(item): item for item in found.items})
 
 
 def match_server_keys(usage: kv.Usage) -> upward_keys.Matcher:
@@ -94,42 +139,87 @@ def list_keys(keys: Sequence[bytes], limit: int = 20) -> str:
     return wording.listing(map(format_key, sorted(keys)[:limit]), limit, total=len(keys))
 
 
-def note_keys(console: session.Session, keys: Sequence[bytes], text: str) -> None:
-    """Print a message that lists the keys, if there are any. In `text`, `{}` stands for their count."""
-    if keys:
-        console.message(f"{text.format(wording.count(len(keys), 'key'))}: {list_keys(keys, wording.NAMES_LISTED)}")
+def describe_keys(keys: Sequence[bytes], text: str) -> list[str]:
+    """Return a message that lists the keys, if there are any. In `text`, `{}` stands for their count."""
+    return [f"{text.format(wording.count(len(keys), 'key'))}: {list_keys(keys, wording.NAMES_LISTED)}"] if keys else []
 
 
-def review_and_write(console: session.Session, prefix: str, changes: Sequence[Change], review: Review) -> int:
-    """Return the command's exit code. Raises `TooLargeError` if the changes do not fit into one transaction, and
-    `ConflictError` if one of their keys has changed.
+def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, stored: Stored) -> None:
+    """Check the folder that would result from a plan, and guard the keys on which that result depends. In an owned
+    folder, these are all of its keys. `stored` must have been read before the plan's schemas.
     """
-    changes = sorted(changes)
-    _check_size(changes)
-    if review.wait_s is not None:
-        kv_published.require_published(console, prefix, review.wait_s)
-    will_write = bool(changes) and not review.dry_run
+    revision, owner = stored.revision, plan.schemas.find_owner(stored.prefix)
+    if owner is not None and owner.prefix != stored.prefix:
+        try:
+            stored = read_keys(console, owner.prefix)
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.NotAllowedError.code:
+                raise
+            name = format_key(owner.prefix.encode())
+            plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
+    result: dict[bytes, bytes | None] = {
+        key: item.data
+        for key, item in stored.items.items()
+        if not key_names.is_named_after_lease(item.name, item.lease)
+    }
+    result |= {change.key: change.new for change in plan.changes}
+    kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result)
+    if usage.guarded_keys and plan.schemas.is_supported:
+        matcher = match_server_keys(usage)
+        count = sum(not item.lease and not matcher.matching_prefix(key) for key, item in stored.items.items())
+        is_large = len(stored.items) > usage.guarded_keys
+        plan.guard = kv.FolderGuard(prefix=stored.prefix, revision=revision, count=count, lenient=is_large)
+    elif not plan.is_empty:
+        plan.notes.append("warning: the system runs an older version, so a simultaneous apply could mix with this one")
+
+
+def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
+    """Return the command's exit code. Raises `TooLargeError` if the changes do not fit into one transaction, and
+    `ConflictError` if the difference is no longer the one that was shown. `make_plan` plans again after a conflict.
+    """
+    for note in plan.notes:
+        console.message(note)
+    _check_size(plan.changes)
+    check_wait(console, plan, review)
+    will_write = not plan.is_empty and not review.dry_run
     if review.form == "plain":
-        console.say(_format_changes(changes), paint=_colourise)
+        console.say(_format_plan(plan), paint=_colourise)
     elif will_write and not review.yes:
-        console.message(_format_changes(changes), paint=_colourise)
+        console.message(_format_plan(plan), paint=_colourise)
     if will_write and not review.yes and not console.confirmed("write these changes?"):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    code = exits.Exit.CHANGES if changes and review.detailed_exitcode else exits.Exit.OK
-    result: dict[str, Any] = {"changes": [_to_json(change) for change in changes], "revision": None}
-    if will_write:
-        done = _write(console, prefix, changes)
-        if review.wait_s is not None:
-            return kv_published.await_delivery(console, prefix, done, review.wait_s, review.form, result) or code
-        result["revision"] = done.revision
+    code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
+    result, done = _plan_to_json(plan), _write(console, plan, make_plan) if will_write else None
+    if review.wait_s is not None and not review.dry_run and (done is not None or plan.is_owned):
+        return await_change(console, plan, done, review, result) or code
+    result["revision"] = done and done.revision
     if not printing.print_structured(console, review.form, msgspec.json.encode(result)) and will_write:
         console.say(f"revision {result['revision']}")
     return code
 
 
+def check_wait(console: session.Session, plan: Plan, review: Review) -> None:
+    """Raise `UsageError` if `--wait` would have nothing to wait for."""
+    if review.wait_s is not None and not plan.is_owned:
+        if inside := [one.prefix.encode() for one in plan.schemas.stored if one.owned]:
+            console.message(f"warning: --wait waits for programs only if the prefix is in {list_keys(inside)}")
+        kv_published.require_published(console, plan.prefix, review.wait_s)
+
+
+def await_change(
+    console: session.Session, plan: Plan, done: kv.Done | None, review: Review, fields: dict[str, Any]
+) -> int:
+    """Carry out `--wait`, and return the exit code. `fields` are added to a structured result."""
+    assert review.wait_s is not None
+    if done is not None and not plan.is_owned:
+        return kv_published.await_delivery(console, plan.prefix, done, review.wait_s, review.form, fields)
+    fields |= {} if done is None else msgspec.structs.asdict(done)
+    return kv_readers.await_programs(console, plan.prefix, review.wait_s, review.form, fields)
+
+
 def _check_size(changes: Sequence[Change]) -> None:
-    hint = "nothing was written; change one folder at a time, or use `tiercast kv import`, which is not atomic"
+    hint = "nothing was written; change one subfolder, or one part of the file, at a time"
     if len(changes) > limits.KV_TXN_CONDITIONS:
         raise errors.TooLargeError(
             f"too many changes for one transaction: {_count(changes)} (limit {limits.KV_TXN_CONDITIONS} keys)",
@@ -141,16 +231,38 @@ def _check_size(changes: Sequence[Change]) -> None:
         )
 
 
-def _write(console: session.Session, prefix: str, changes: Sequence[Change]) -> kv.Done:
-    done = kv_requests.write_if_unchanged(console, [(change.key, change.revision, change.new) for change in changes])
-    if done.succeeded:
-        return done
-    current = {key: item.mod_revision for key, item in read_keys(console, prefix).items()}
-    changed = [change.key for change in changes if current.get(change.key, 0) != change.revision]
+def _write(console: session.Session, shown: Plan, make_plan: Callable[[], Plan]) -> kv.Done:
+    """Write a plan. If another client is quicker, plan again, and continue if the difference is still the same."""
+    plan, changed = shown, ""
+    for attempt in range(ATTEMPTS):
+        guard = plan.guard
+        if guard is not None and attempt >= STRICT_ATTEMPTS:
+            guard = msgspec.structs.replace(guard, lenient=True)
+        writes = [(change.key, change.revision, change.new) for change in sorted(plan.changes)]
+        done = kv_requests.write_if_unchanged(console, writes, folder=guard, schema=plan.schemas.change)
+        if done.succeeded:
+            return done
+        console.sleep(console.random.uniform(0, backoff.delay_s(attempt, *_PAUSES_S)))
+        try:
+            plan = make_plan()
+        except kv_checks.SchemaError as error:
+            raise errors.ConflictError(error.message, hint="another client has just changed the folder") from None
+        if changed := _describe_difference(shown, plan):
+            break
     raise errors.ConflictError(
-        f"nothing was written, because another client has changed {list_keys(changed) or 'one of the keys'}",
+        f"nothing was written, because another client has changed {changed or 'the folder again and again'}",
         hint="run the command again to see the new difference",
     )
+
+
+def _describe_difference(shown: Plan, plan: Plan) -> str:
+    if (shown.old_schema, shown.schemas.change) != (plan.old_schema, plan.schemas.change):
+        return "the schema"
+    before, now = (
+        {(change.key, change.old_value, change.old and change.old.lease, change.new) for change in one.changes}
+        for one in (shown, plan)
+    )
+    return list_keys(list({key for key, *_ in before ^ now}))
 
 
 # --- output -----------------------------------------------------------------------------------------------------------
@@ -161,14 +273,34 @@ def _count(changes: Sequence[Change]) -> str:
     return ", ".join(f"{counts[action]:,} to {action}" for action in _SIGNS)
 
 
-def _format_changes(changes: Sequence[Change]) -> str:
-    lines = [line for change in changes for line in _format_change(change)]
-    return "\n".join((*lines, _count(changes))) if changes else "no changes"
+def _format_plan(plan: Plan) -> str:
+    lines = [line for change in sorted(plan.changes) for line in _format_change(change, plan)]
+    summary = _count(plan.changes)
+    if (change := plan.schemas.change) is not None:
+        action = _schema_action(plan.old_schema, change.text)
+        added, removed = checking.changed_fields(
+            *(None if text is None else checking.parse_schema(text) for text in (plan.old_schema, change.text))
+        )
+        names = [*(f"+{name}" for name in added), *(f"-{name}" for name in removed)]
+        fields = (f"    {name[0]} {text_rendering.escape_invisible(name[1:])}" for name in names)
+        lines[:0] = (f"{_SIGNS[action]} schema of {format_key(change.prefix.encode())}", *fields)
+        summary += f", and the schema to {action}"
+    return "no changes" if plan.is_empty else "\n".join((*lines, summary))
 
 
-def _format_change(change: Change) -> Iterator[str]:
+def _schema_action(old: str | None, new: str | None) -> str:
+    return "create" if old is None else "delete" if new is None else "update"
+
+
+def _format_change(change: Change, plan: Plan) -> Iterator[str]:
     head = f"{_SIGNS[change.action]} {format_key(change.key)}"
     note = " (will no longer expire)" if change.old and change.old.lease and change.new is not None else ""
+    if author := plan.authors.get(change.key):
+        note += f" ({'deleted' if change.old is None else 'last changed'} by {text_rendering.escape_invisible(author)})"
+    if plan.schemas.hides(change.key):
+        hidden = (kv_schemas.HIDDEN for data in (change.old_value, change.new) if data is not None)
+        yield f"{head}: {' -> '.join(hidden)}{note}"
+        return
     old, new = (
         None if data is None else data.decode(errors="backslashreplace") for data in (change.old_value, change.new)
     )
@@ -191,6 +323,19 @@ def _format_value(text: str) -> str:
 def _colourise(line: str) -> str:
     code = _COLOURS.get(line.removeprefix("    ")[:1])
     return f"\x1b[{code}m{line}\x1b[0m" if code else line
+
+
+def _plan_to_json(plan: Plan) -> dict[str, Any]:
+    changes = [
+        _to_json(change) | ({"changed_by": author} if (author := plan.authors.get(change.key)) else {})
+        for change in sorted(plan.changes)
+    ]
+    result: dict[str, Any] = {"changes": changes, "revision": None}
+    if (change := plan.schemas.change) is not None:
+        old, new = (text and msgspec.json.decode(text) for text in (plan.old_schema, change.text))
+        action = _schema_action(plan.old_schema, change.text)
+        result["schema"] = {"action": action, "prefix": change.prefix, "old": old, "new": new}
+    return result
 
 
 def _to_json(change: Change) -> dict[str, str | None]:

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_requests
+from coordinator.cli.commands.keys import kv_requests, kv_schemas
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import wording
@@ -18,13 +18,26 @@ class SchemaError(errors.TiercastError):
     code = "invalid"
 
 
-def check_folder(console: session.Session, usage: kv.Usage, folder: bytes, values: Mapping[bytes, bytes]) -> None:
-    """Raise `SchemaError` unless a folder may have exactly these keys. This includes rules such as `required`."""
-    problems: list[kv.SchemaProblem] = []
-    for prefix in map(str.encode, usage.schema_prefixes):
-        inside = {key: value for key, value in values.items() if key.startswith(prefix)}
-        if inside or folder.startswith(prefix):
-            problems += _request(console, max(prefix, folder, key=len), inside, is_complete=True)
+def check_folder(
+    console: session.Session,
+    usage: kv.Usage,
+    schemas: kv_schemas.Schemas,
+    prefix: str,
+    values: Mapping[bytes, bytes | None],
+) -> None:
+    """Raise `SchemaError` unless a prefix may have exactly these keys, of which those with None are being deleted. This
+    includes rules such as `required`.
+    """
+    start, problems = prefix.encode(), list[kv.SchemaProblem]()
+    changed = schemas.change.prefix.encode() if schemas.change else b""
+    prefixes = [*map(str.encode, usage.schema_prefixes), *([changed] if changed else [])]
+    folders = {max(one, start) for one in prefixes if one.startswith(start[: len(one)])}
+    for folder in sorted(one for one in folders if one.endswith(b"/")):
+        inside = {key: data for key, data in values.items() if key.startswith(folder) and data is not None}
+        is_emptied = schemas.own_text(folder.decode()) and any(key.startswith(folder) for key in values)
+        if inside or is_emptied or folder in {start, changed}:
+            change = {"schema": schemas.change} if folder == changed else {}
+            problems += _request(console, folder, dict(sorted(inside.items())), partial=False, **change)
     _raise_for(problems)
 
 
@@ -35,23 +48,24 @@ def check_each(console: session.Session, usage: kv.Usage, values: Mapping[bytes,
         inside = (key for key in values if key.startswith(prefix))
         for keys in kv_requests.batches(inside, values, usage.txn_conditions):
             folder = kv_requests.common_prefix(keys).rpartition(b"/")[0] + b"/"  # the token may have no wider scope
-            problems += _request(console, folder, {key: values[key] for key in keys}, is_complete=False)
+            problems += _request(console, folder, {key: values[key] for key in keys}, partial=True)
     _raise_for(problems)
 
 
 def _request(
-    console: session.Session, folder: bytes, values: Mapping[bytes, bytes], *, is_complete: bool
+    console: session.Session, folder: bytes, values: Mapping[bytes, bytes], **fields: object
 ) -> Sequence[kv.SchemaProblem]:
     texts = {key[len(folder) :].decode(errors="replace"): data.decode(errors="replace") for key, data in values.items()}
-    request = {"prefix": folder.decode(errors="replace"), "values": texts, "partial": not is_complete}
+    request = {"prefix": folder.decode(errors="replace"), "values": texts, **fields}
     return kv_requests.post(console, "check", request).as_(kv.Checked).problems
 
 
 def _raise_for(problems: Sequence[kv.SchemaProblem]) -> None:
     if problems:
-        lines = (wording.escape_line_breaks(f"{one.key}: {one.message}") for one in problems)
+        lines = (wording.escape_line_breaks(f"{one.key}: {one.message}") for one in dict.fromkeys(problems))
         listed = wording.listing(lines, NAMED, separator="\n  ")
         raise SchemaError(
             f"nothing was written, because the keys would break their schema:\n  {listed}",
-            hint="the schema is under `keys.schemas` in the document",
+            hint="correct the keys, or change the schema: with `tiercast kv apply --schema` if the folder owns it, and "
+            "otherwise under `keys.schemas` in the document",
         )

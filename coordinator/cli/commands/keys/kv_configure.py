@@ -7,14 +7,14 @@ import click
 import msgspec
 
 from coordinator.cli import exits, options, session, sources
-from coordinator.cli.commands.configuration import change, documents, review
-from coordinator.cli.output import document_text, findings, printing
+from coordinator.cli.commands.configuration import change, documents, review, rollout_options
+from coordinator.cli.commands.keys import kv_schema_file
+from coordinator.cli.output import document_text, printing
 from coordinator.config import equivalence, model, published_keys, upward_keys
 from coordinator.config.key_schemas import preparation
 from coordinator.config.reading import key_settings, section_index
 from tiercast import errors
 from tiercast.api import base
-from tiercast.api import findings as config_findings
 from tiercast.common import key_names, key_tree
 from tiercast.connection import api_client
 
@@ -36,6 +36,7 @@ _Changes = dict[tuple[str, ...], object]
 @click.option("--history/--no-history", default=None, help="Start or stop recording the changes of the keys.")
 @click.option("--schema", "file", metavar="FILE", help="Check every write against this JSON Schema.")
 @click.option("--no-schema", is_flag=True, help="Remove the schema.")
+@rollout_options.unstaged
 @options.wait
 @options.timeout
 @options.message
@@ -46,13 +47,17 @@ _Changes = dict[tuple[str, ...], object]
 def configure(prefix: str, file: str | None, *, history: bool | None, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Give the keys under a prefix a history or a schema.
 
-    The command changes the section `keys` of the active document, shows the plan and applies it.
+    The command changes the section `keys` of the active document, shows the plan and applies it. To give a
+    folder a schema that its team can change, use `tiercast kv apply --schema` instead.
     """
     console = session.current()
     if (history is None and file is None and not no_schema) or (file is not None and no_schema):
         raise errors.UsageError("give --history or --no-history, or one of --schema FILE and --no-schema")
     _check_prefix(prefix)
-    schema = None if file is None else _read_schema(file, prefix)
+    if file is not None and not prefix.endswith("/"):
+        raise errors.UsageError("the prefix of a schema must end with a slash", hint=f"write {prefix}/")
+    schema = None if file is None else kv_schema_file.read(file)
+    rollout = rollout_options.pop_request_fields(given | {"stages": ""})
     choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
     review.require_terminal_or_yes(console, choice)
     client = console.client()
@@ -63,7 +68,7 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
         changes |= _schema_changes(document, prefix, schema)
     files, notes = _edited_files(active, document, changes)
     source = sources.DocumentRef(files=tuple(sources.File(*one) for one in files))
-    planned = None if choice.yes or choice.dry_run else review.fetch_plan(client, source)
+    planned = None if choice.yes or choice.dry_run else review.fetch_plan(client, source, rollout)
     for note in (*notes, *_open_schema_notes(schema)):
         console.message(f"note: {note}")
     if planned is not None and not review.confirm_plan(console, planned, choice):
@@ -75,6 +80,7 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
         "message": choice.message or f"configure the keys under {prefix}",
         "dry_run": choice.dry_run,
         "allow_removals": choice.removal_limit,
+        **rollout,
     }
     sender = change.ChangeSubmitter(console, client, choice, "" if choice.dry_run else change.SINCE, planned)
     return sender.execute(f"{api_client.CFG}/apply", request, source)
@@ -86,29 +92,6 @@ def _check_prefix(prefix: str) -> None:
     except ValueError:
         hint = key_names.leading_slash_hint(prefix) or "give a short name without braces, or /kv/ for all keys"
         raise errors.UsageError(f"invalid prefix {prefix[:80]!r}", hint=hint) from None
-
-
-def _read_schema(file: str, prefix: str) -> Mapping[str, Any]:
-    """Read and check a schema in JSON or YAML, so that an error shows a line of the user's own file."""
-    if not prefix.endswith("/"):
-        raise errors.UsageError("the prefix of a schema must end with a slash", hint=f"write {prefix}/")
-    texts = {one.name: one.text for one in sources.files([file])}
-    try:
-        parts = [part for _, _, part in section_index.parts(tuple(texts.items()))]
-    except section_index.UnreadableError as error:
-        is_about_document = "tiercast" in error.hint or "templates" in error.hint
-        message = error.message.replace("the document must be a map of sections", "a schema must be an object")
-        raise errors.UsageError(message, hint="" if is_about_document else error.hint) from None
-    if len(parts) != 1:
-        raise errors.UsageError(f"{file} must contain exactly one JSON Schema, but has {len(parts)}")
-    try:
-        preparation.prepare(parts[0].value)
-    except preparation.InvalidSchemaError as error:
-        finding = config_findings.Finding("S19", "error", error.path, error.message, error.hint)
-        raise findings.InvalidError(
-            (section_index.at_position(finding, parts[0].position(error.path)),), texts
-        ) from None
-    return parts[0].value
 
 
 def _open_schema_notes(schema: Mapping[str, Any] | None) -> Iterator[str]:

@@ -192,7 +192,8 @@ def _parse_line(line: str, number: int) -> ImportEntry:
         reason = redaction.reason(error) if line.lstrip().startswith("{") else "it is not a JSON object"
         raise errors.UsageError(
             f"line {number} of the file is invalid: {reason}",
-            hint="import the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`",
+            hint="import the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`; for "
+            "a YAML or JSON file of settings, use `tiercast kv apply FILE PREFIX`",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
         raise errors.UsageError(f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)")

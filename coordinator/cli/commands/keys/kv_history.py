@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_changes, kv_listing, kv_published, kv_requests, kv_rewind
+from coordinator.cli.commands.keys import kv_changes, kv_listing, kv_requests, kv_rewind, kv_schemas
 from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.api import kv
@@ -32,8 +32,8 @@ _NOTES = {"delete": "(deleted)", "expire": "(expired)", "gap": "(changes may be 
 def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
     """Show who has changed a key, and its earlier values.
 
-    A key has a history if `keys.history` in the document lists a prefix of the key. The newest change comes first. If a
-    single key has no history, or `keys.history` covers no part of the prefix, the exit code is 1.
+    A key has a history if its folder has a schema of its own, or after `tiercast kv configure PREFIX --history`. The
+    newest change comes first. If a single key has no history, or no part of the prefix has one, the exit code is 1.
     """
     console = session.current()
     if not key and not prefix:
@@ -43,11 +43,12 @@ def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
     found = key_requests.read_history_blocking(console.client(), key, limit, prefix=prefix)
     if not printing.print_structured(console, form, msgspec.json.encode(found)) and found.entries:
         head = ("REVISION", "TIME", "ACCOUNT", *(("KEY",) if prefix else ()), "VALUE")
-        console.say_coloured(printing.table(head, [_row(entry, with_key=prefix) for entry in found.entries]))
+        schemas = kv_schemas.read(console, key)
+        console.say_coloured(printing.table(head, [_row(entry, schemas, with_key=prefix) for entry in found.entries]))
     if found.next:
         console.message(f"there are more than {printing.count(limit, 'change')}; raise --limit to see older ones")
     if prefix and console.terminal and form == "table" and found.entries and (newest := found.entries[0].revision):
-        command = _revert_command(console, key, f"--prefix --to {newest - 1}")
+        command = kv_requests.format_revert(console, key, f"--prefix --to {newest - 1}")
         console.message(f"to undo a change and all later ones, go to the revision before it: `{command}`")
     if found.recorded and prefix and not found.entries:
         console.message("no changes have been recorded")
@@ -58,17 +59,19 @@ def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
     return exits.Exit.OK
 
 
-def _row(entry: kv.HistoryEntry, *, with_key: bool) -> tuple[str, ...]:
+def _row(entry: kv.HistoryEntry, schemas: kv_schemas.Schemas, *, with_key: bool) -> tuple[str, ...]:
     unknown = "" if entry.type == "gap" else UNKNOWN
     note = _NOTES.get(entry.type, f"({entry.type})")
     if entry.type == "delete" and not entry.revision:
         note = "(deleted or expired)"
+    if entry.type == "schema":
+        note = "(schema set)" if entry.value else "(schema removed)"
     return (
         str(entry.revision or unknown),
         unknown if entry.time is None else wording.format_time(entry.time),
         entry.account or ("" if entry.type == "expire" else unknown),
         *((wording.escape_line_breaks(entry.name),) if with_key else ()),
-        kv_listing.format_value(entry.data) if entry.type == "put" else note,
+        kv_listing.format_value(entry, schemas) if entry.type == "put" else note,
     )
 
 
@@ -90,7 +93,7 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
 
     For a deleted key, the command restores the last value. With --prefix or a time, it shows the difference, asks for
     confirmation, and writes one transaction. If somebody changes a key in the meantime, nothing is written and the exit
-    code is 4. --wait works as for `kv put`.
+    code is 4. --prefix also restores the schema of an owned folder. --wait works as for `kv apply`.
     """
     console, review = session.current(), kv_changes.Review(**fields)
     target = {} if to is None else kv_rewind.parse_target(to, console.clock.wall())
@@ -117,12 +120,13 @@ def _revert_key(
     target = _previous_value(key, found) if to is None else _value_at(key, found.entries, to)
     newest = found.entries[0]
     is_same = bool(found.mod_revision) and newest.type == "put" and newest.data == target.data
+    schemas = kv_schemas.read(console, key) if review.dry_run or wait_s is not None else kv_schemas.Schemas()
+    plan = kv_changes.Plan(key_names.absolute(key), schemas)
     if review.dry_run:
-        stored = kv_changes.read_keys(console, key, prefix=False).get(key_requests.key_bytes(target))
-        change = kv_changes.Change(key_requests.key_bytes(target), stored, target.data)
-        return kv_changes.review_and_write(console, key, [] if is_same else [change], review)
-    if wait_s is not None:
-        kv_published.require_published(console, key, wait_s)
+        stored = kv_changes.read_keys(console, key, prefix=False).items.get(key_requests.key_bytes(target))
+        plan.changes += [] if is_same else [kv_changes.Change(key_requests.key_bytes(target), stored, target.data)]
+        return kv_changes.review_and_write(console, plan, lambda: plan, review)
+    kv_changes.check_wait(console, plan, review)
     lease = newest.lease if target.lease and found.mod_revision else 0
     name = key_requests.to_base64(key_requests.key_bytes(target))
     content = {
@@ -140,7 +144,7 @@ def _revert_key(
     if target.lease and not lease:
         console.message("warning: that value had a TTL or a lease, but the key now does not expire")
     if wait_s is not None:
-        return kv_published.await_delivery(console, key, done, wait_s, form) or code
+        return kv_changes.await_change(console, plan, done, review, {}) or code
     console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
     return code
 
@@ -149,15 +153,8 @@ def _warn_of_same_value(console: session.Session, key: str, entries: Sequence[kv
     console.message("warning: the value has not changed, because the key already had that value")
     kept = entries[: limits.KV_HISTORY_ENTRIES - 1]  # the revert has displaced the oldest entry of a full history
     if other := next((one for one in kept if one.type == "put" and one.data != entries[0].data), None):
-        command = _revert_command(console, key, f"--to {other.revision}")
+        command = kv_requests.format_revert(console, key, f"--to {other.revision}")
         console.message(f"  hint: to restore the last different value, run `{command}`")
-
-
-def _revert_command(console: session.Session, key: str, words: str) -> str:
-    """Return a command for the same system as the running one."""
-    system = {"--server": console.server, "--context": console.context}
-    words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
-    return f"tiercast kv revert {_quote(key or key_names.ROOT)} {words}"
 
 
 def _previous_value(key: str, found: kv.History) -> kv.HistoryEntry:

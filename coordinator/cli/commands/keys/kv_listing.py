@@ -6,9 +6,11 @@ from typing import Any
 import msgspec
 
 from coordinator.cli import session
+from coordinator.cli.commands.keys import kv_schemas
 from coordinator.cli.output import printing
 from tiercast.api import kv
 from tiercast.common import wording
+from tiercast.connection import key_requests
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
 
@@ -28,21 +30,24 @@ def print_values(console: session.Session, pages: Pages, *, alone: bool) -> None
             console.data(item.data, alone=alone)
 
 
-def print_table(console: session.Session, pages: Pages) -> None:
-    rows = [_row(item) for page, _body in pages for item in page.items]
+def print_table(console: session.Session, pages: Pages, schemas: "kv_schemas.Schemas") -> None:
+    rows = [_row(item, schemas) for page, _body in pages for item in page.items]
     console.say_coloured(printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows))
 
 
-def format_value(data: bytes) -> str:
+def format_value(pair: kv.Pair, schemas: "kv_schemas.Schemas") -> str:
     """Format a value for a table."""
+    if schemas.hides(key_requests.key_bytes(pair)):
+        return kv_schemas.HIDDEN
+    data = pair.data
     value = data.decode("utf-8", "backslashreplace")
     return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
 
 
-def _row(item: kv.Item) -> tuple[str, ...]:
+def _row(item: kv.Item, schemas: "kv_schemas.Schemas") -> tuple[str, ...]:
     return (
         wording.escape_line_breaks(item.name),
-        format_value(item.data),
+        format_value(item, schemas),
         str(item.mod_revision),
         str(item.version),
         str(item.lease or ""),

@@ -177,13 +177,16 @@ def await_delivery(
         )
         raise
     whole: dict[str, Any] = (fields or {}) | msgspec.structs.asdict(done) | {"delivery": state}
-    total = state.confirmed + len(state.waiting) + len(state.offline)
-    lines = [f"stored on {state.confirmed} of {wording.count(total, 'server')}"]
-    if state.offline:
-        lines.append(f"offline, will catch up after reconnecting: {wording.listing(state.offline, NAMED)}")
-    if state.waiting:
-        lines.append(
-            f"not confirmed after {durations.format_duration(wait_s)}: {wording.listing(state.waiting, NAMED)}"
-        )
-    console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
+    console.say(
+        printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(describe_delivery(state, wait_s))
+    )
     return exits.Exit.TIMED_OUT if state.waiting else exits.Exit.OK
+
+
+def describe_delivery(state: kv.Delivery, wait_s: float) -> Iterator[str]:
+    total = state.confirmed + len(state.waiting) + len(state.offline)
+    yield f"stored on {state.confirmed} of {wording.count(total, 'server')}"
+    if state.offline:
+        yield f"offline, will catch up after reconnecting: {wording.listing(state.offline, NAMED)}"
+    if state.waiting:
+        yield f"not confirmed after {durations.format_duration(wait_s)}: {wording.listing(state.waiting, NAMED)}"

@@ -2,13 +2,14 @@
 
 import functools
 import os
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from coordinator.cli import exits, session
 from tiercast import errors
 from tiercast.api import kv as apitypes_kv
-from tiercast.common import limits
+from tiercast.common import key_names, limits, wording
 from tiercast.connection import api_client, key_requests
 
 AGAIN_S = 1.0
@@ -43,16 +44,29 @@ def batches(keys: Iterable[bytes], values: Mapping[bytes, bytes], count: int) ->
         yield batch
 
 
-def write_if_unchanged(console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]]) -> apitypes_kv.Done:
+def write_if_unchanged(
+    console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]], **fields: object
+) -> apitypes_kv.Done:
     """Run one transaction. Each write has a key, the revision that the key must still have, and the new value or None
-    for a deletion.
+    for a deletion. Those `fields` that are not None are added to the request.
     """
     compare = [{"key": key, "target": "mod", "number": revision} for key, revision, _value in writes]
     success = [
         {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
         for key, _revision, value in writes
     ]
-    return post(console, "txn", {"compare": compare, "success": success, "encoding": "base64"}).as_(apitypes_kv.Done)
+    request = {"compare": compare, "success": success, "encoding": "base64", **fields}
+    answer = post(console, "txn", {name: value for name, value in request.items() if value is not None})
+    return answer.as_(apitypes_kv.Done)
+
+
+def format_revert(console: session.Session, key: str, words: str) -> str:
+    """Return a `kv revert` for the same system as the running command."""
+    system = {"--server": console.server, "--context": console.context}
+    words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
+    relative = key.removeprefix(key_names.ROOT)
+    name = key_names.absolute(key) if relative[:1] in {"", "/", "-"} else relative
+    return f"tiercast kv revert {shlex.quote(wording.escape_line_breaks(name))} {words}"
 
 
 def watch_changes(

@@ -1,15 +1,17 @@
 """Returns keys to an earlier revision or time, for `tiercast kv revert`."""
 
 import datetime as dt
+import functools
 import re
 import shlex
+from collections.abc import Iterator
 from typing import Final
 
 from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_changes, kv_checks, kv_requests
+from coordinator.cli.commands.keys import kv_changes, kv_checks, kv_requests, kv_schemas
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import durations, key_names, wording
+from tiercast.common import durations, wording
 from tiercast.connection import key_requests
 
 _HINT: Final = "write a revision, a time such as 2027-01-05T09:00Z, or how long ago, such as 15m"
@@ -36,19 +38,25 @@ def rewind(
     console: session.Session, key: str, target: dict[str, int], review: kv_changes.Review, *, prefix: bool
 ) -> int:
     """Return the command's exit code. Raises `RefusedError` unless the earlier state of every key is known."""
-    past = console.client().call(key_requests.get("past", {"key": key, "prefix": prefix, **target})).as_(kv.Past)
+    make_plan = functools.partial(_plan, console, key, target, prefix=prefix)
+    return kv_changes.review_and_write(console, make_plan(), make_plan, review)
+
+
+def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix: bool) -> kv_changes.Plan:
     stored = kv_changes.read_keys(console, key, prefix=prefix)
+    past = console.client().call(key_requests.get("past", {"key": key, "prefix": prefix, **target})).as_(kv.Past)
+    plan = kv_changes.Plan(stored.prefix, _with_earlier_schema(kv_schemas.read(console, key), past))
     matcher = kv_changes.match_server_keys(usage := kv_requests.read_usage(console))
-    changes, unknown, skipped = [], [], []
+    unknown, skipped = [], []
     for entry in past.entries:
         name = key_requests.key_bytes(entry)
-        old, new = stored.get(name), entry.data if entry.type == "put" else None
+        old, new = stored.items.get(name), entry.data if entry.type == "put" else None
         if entry.lease or (new is None and old is not None and old.lease) or matcher.matching_prefix(name):
             skipped.append(name)
         elif entry.type not in {"put", "delete"}:
             unknown.append(name)
         elif (change := kv_changes.Change(name, old, new)).is_needed:
-            changes.append(change)
+            plan.changes.append(change)
     causes = [past.obstacle] if past.obstacle else []
     if unknown:
         causes.append(f"the history does not show the earlier value of {kv_changes.list_keys(unknown, 100)}")
@@ -58,11 +66,32 @@ def rewind(
             f"nothing was reverted, because {', and '.join(causes)}",
             hint=f"choose a later moment from `{listing}`, or revert fewer keys",
         )
-    kv_checks.check_each(console, usage, {change.key: change.new for change in changes if change.new is not None})
-    kv_changes.note_keys(console, skipped, "warning: not reverting {} with a TTL or a lease, or written by a server")
+    if prefix and not plan.is_empty and (plan.schemas.change or any(one.owned for one in plan.schemas.stored)):
+        kv_changes.check_and_guard(console, plan, usage, stored)
+    else:
+        kv_checks.check_each(console, usage, {one.key: one.new for one in plan.changes if one.new is not None})
+    plan.note(skipped, "warning: not reverting {} with a TTL or a lease, or written by a server")
+    plan.notes += _describe_past(past, target)
+    return plan
+
+
+def _describe_past(past: kv.Past, target: dict[str, int]) -> Iterator[str]:
     if past.purged:
         names = wording.listing(kv_changes.format_key(name.encode()) for name in past.purged)
-        console.message(f"warning: not restoring what has been purged since then: {names}")
+        yield f"warning: not restoring what has been purged since then: {names}"
     if "time_ms" in target:
-        console.message(f"{wording.format_time(target['time_ms'] / 1000)} corresponds to revision {past.revision}")
-    return kv_changes.review_and_write(console, key_names.absolute(key), changes, review)
+        yield f"{wording.format_time(target['time_ms'] / 1000)} corresponds to revision {past.revision}"
+    if past.time_warning:
+        yield f"warning: {past.time_warning}"
+
+
+def _with_earlier_schema(schemas: kv_schemas.Schemas, past: kv.Past) -> kv_schemas.Schemas:
+    """Raises `RefusedError` if several schemas have changed, because a transaction can change only one."""
+    changes = [one for one in past.schemas or () if schemas.with_change(one).change]
+    if len(changes) > 1:
+        folders = kv_changes.list_keys([one.prefix.encode() for one in changes])
+        raise errors.RefusedError(
+            f"nothing was reverted, because several folders had another schema then: {folders}",
+            hint="revert one of these folders at a time",
+        )
+    return schemas.with_change(changes[0]) if changes else schemas

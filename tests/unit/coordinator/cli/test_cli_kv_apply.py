@@ -52,7 +52,7 @@ def test_a_scalar_keeps_its_spelling_and_a_list_is_json(text, keys):
         ('{"a": 1,\n"a": 2}', 2),
         ("a: 1\nb:\n  c/d: 2\n", 3),
         ("a: 1\n---\nb: 2\n", 2),
-        ("a: &x 1\nb: *x\n", 1),
+        ("a: 1\nb: *x\n", 2),
         ("a: !!binary eA==\n", 1),
         ("- a\n", 1),
         ("a: " + "[" * 100_000, 1),

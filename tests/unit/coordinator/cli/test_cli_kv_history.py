@@ -55,7 +55,7 @@ def test_a_key_without_a_history_says_how_to_turn_one_on(cli, command):
     cli.system.answers[Verb.KV_HISTORY] = history(recorded=False)
     done = cli.run("kv", command, "flags/a")
     assert done.exit != 0
-    assert "keys: {history: [flags/]}" in done.stderr
+    assert "tiercast kv configure flags/ --history" in done.stderr
 
 
 @pytest.mark.parametrize(

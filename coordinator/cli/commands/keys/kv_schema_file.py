@@ -1,0 +1,32 @@
+"""Reads the file that `--schema` names."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from coordinator.cli import sources
+from coordinator.cli.output import findings
+from coordinator.config.key_schemas import preparation
+from coordinator.config.reading import section_index
+from tiercast import errors
+from tiercast.api import findings as config_findings
+
+
+def read(file: str) -> Mapping[str, Any]:
+    """Read and check a schema in JSON or YAML, so that an error shows a line of the user's own file."""
+    texts = {one.name: one.text for one in sources.files([file])}
+    try:
+        parts = [part for _, _, part in section_index.parts(tuple(texts.items()))]
+    except section_index.UnreadableError as error:
+        is_about_document = "tiercast" in error.hint or "templates" in error.hint
+        message = error.message.replace("the document must be a map of sections", "a schema must be an object")
+        raise errors.UsageError(message, hint="" if is_about_document else error.hint) from None
+    if len(parts) != 1:
+        raise errors.UsageError(f"{file} must contain exactly one JSON Schema, but has {len(parts)}")
+    try:
+        preparation.prepare(parts[0].value)
+    except preparation.InvalidSchemaError as error:
+        finding = config_findings.Finding("S19", "error", error.path, error.message, error.hint)
+        raise findings.InvalidError(
+            (section_index.at_position(finding, parts[0].position(error.path)),), texts
+        ) from None
+    return parts[0].value
