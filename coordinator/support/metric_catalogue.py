@@ -161,6 +161,9 @@ SYSTEM = {
     ),
     "kv_size_bytes": Metric("The size of the keys and values in the key-value store"),
     "kv_quota_bytes": Metric("The quota for the size of the keys and values"),
+    "settings_rejections": Metric(
+        "The programs that have been rejecting their settings for a minute. It is absent for 30 s after a failover."
+    ),
     "direct_requests_total": Metric(
         "The requests on direct connections, which the web role does not see. The code is `ok` or an error code.",
         ("operation", "code"),

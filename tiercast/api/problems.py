@@ -41,6 +41,10 @@ OUTBOX = "outbox"
 Warning: A backlog or an untaken entry is older than 15 minutes, a consumer fails on an entry, or entries are
 damaged.
 """
+SETTINGS = "settings"
+"""Warning: For a minute, a program has rejected the settings in an owned folder, or has failed to start with them. In
+other folders, the severity is `info`.
+"""
 CERTIFICATE = "certificate"
 """Critical: The certificate of the CA or of a server expires within 7 days.
 Warning: The certificate of the CA or of a server expires within 60 days, or your own HTTPS certificate expires

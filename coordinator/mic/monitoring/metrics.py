@@ -11,9 +11,9 @@ from coordinator import names, program
 from coordinator.mic.backup import export
 from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
-from coordinator.mic.kv import limit_usage, streams
+from coordinator.mic.kv import limit_usage, readers, streams
 from coordinator.mic.outbox import backlogs, untaken
-from coordinator.mic.problems import of_tokens, tracking
+from coordinator.mic.problems import of_settings, of_tokens, tracking
 from coordinator.mic.programs import role_lookup
 from coordinator.mic.request import context, health, rollout_history, server_requests
 from coordinator.mic.restarts import restart_status
@@ -175,6 +175,9 @@ def _of_problems(ctx: context.RequestContext) -> Iterator[measurements.Family]:
             for one in found
         ],
     )
+    if not readers.collecting_s(ctx):
+        rejections = of_settings.find_rejections(ctx, {one.id for one in found})
+        yield metric_catalogue.value("settings_rejections", sum(map(len, rejections.values())))
 
 
 def _problem_labels(problem: problems.OpenProblem, fields: tuple[str, ...]) -> dict[str, str]:

@@ -5,8 +5,9 @@ import pytest
 
 from coordinator.mic.kv import reader_table
 from coordinator.mic.kv import readers as kv_readers
+from coordinator.mic.problems import of_settings, tracking
 from tests.support import mic_world, people_world
-from tiercast.api import base, kv, readers
+from tiercast.api import base, kv, readers, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -36,6 +37,19 @@ class System:
     async def token(self, name, scope):
         await self.world.add(self.mic, name)
         return await self.world.new_token(self.mic, name, scopes=(scope,))
+
+    async def own(self, prefix):
+        guard = kv.FolderGuard(prefix=prefix, revision=await self.put("unrelated"), count=0)
+        done = await self.call(Verb.KV_TXN, kv.Txn(folder=guard, schema=kv.SchemaChange(prefix=prefix, text="{}")))
+        assert done["succeeded"]
+
+    async def problems(self):
+        await tracking.reconcile(self.mic.ctx)
+        return {one.id: one for one in tracking.current(self.mic.ctx) if one.kind == "settings"}
+
+    async def rejections_metric(self):
+        families = (await self.call(Verb.METRICS, views.Metrics()))["families"]
+        return [one["samples"][0]["value"] for one in families if one["name"].endswith("settings_rejections")]
 
     def skip(self, seconds):
         """Age the reports. Advancing the clock would end the leadership."""
@@ -165,3 +179,59 @@ async def test_a_new_leader_says_that_it_is_collecting_and_recognises_an_old_rea
         assert (await system.listing())["collecting_s"] == kv_readers.COLLECTING_S
         system.skip(kv_readers.COLLECTING_S)
         assert (await system.listing())["collecting_s"] == 0
+
+
+async def test_a_rejection_opens_a_problem_after_a_minute_without_its_reason_or_host(system):
+    await system.own("shop/")
+    for _ in range(3):
+        assert await system.problems() == {}
+        for prefix in ("shop/web/", "bill's/"):
+            await system.ack("web-3", prefix=prefix, revision=1, rejected=15, reason="password: 1234")
+        system.skip(readers.REPORT_S)
+    found = await system.problems()
+    assert {key: (one.severity, one.cause, one.command) for key, one in found.items()} == {
+        "settings/shop/": ("warning", "shop rejects revision 15", "tiercast kv readers shop/"),
+        "settings/bill's/": ("info", "shop rejects revision 15", "tiercast kv readers 'bill'\"'\"'s/'"),
+    }
+    assert "1234" not in repr(found)
+    assert "web-3" not in repr(found)
+    assert await system.rejections_metric() == [2]
+    await system.ack("web-3", prefix="shop/web/", revision=16)
+    assert list(await system.problems()) == ["settings/bill's/"]
+    system.skip(reader_table.SILENT_S)
+    assert await system.problems() == {}
+
+
+async def test_a_crash_loop_opens_a_problem_that_outlasts_its_pauses_and_a_single_failed_start_does_not(system):
+    await system.ack("once", prefix="other/", rejected=15, closed=True)
+    for attempt, pause_s in enumerate((20, 40, 80, 160)):
+        await system.ack(str(attempt), host="web-1", rejected=15, closed=True)
+        system.skip(pause_s)
+        assert list(await system.problems()) == (["settings/shop/"] if pause_s >= 80 else [])
+    await system.ack("started", host="web-1", revision=16)
+    assert await system.problems() == {}
+
+
+async def test_a_problem_stays_open_over_a_failover_until_its_programs_must_have_reported():
+    world = people_world.World()
+    async with world.running() as (mic, _tree):
+        system = System(world, mic)
+        for _ in range(4):
+            system.skip(readers.REPORT_S)
+            for prefix in ("shop/", "gone/", "loop/"):
+                await system.ack("a", prefix=prefix, rejected=15, closed=prefix == "loop/")
+        before = await system.problems()
+        await mic.ctx.leadership.release()
+    async with world.running() as (mic, _tree):
+        system = System(world, mic)
+        await system.problems()
+        mic.ctx.component(tracking.Tracker).began -= tracking.WARM_UP_S
+        assert len(before) == 3
+        assert await system.problems() == before
+        assert await system.rejections_metric() == []
+        system.skip(kv_readers.COLLECTING_S - 1)
+        await system.ack("a", rejected=15)
+        system.skip(1)
+        assert await system.problems() == {key: before[key] for key in ("settings/shop/", "settings/loop/")}
+        system.skip(of_settings.RESTART_S)
+        assert await system.problems() == {}
