@@ -60,6 +60,9 @@ class Backend(Protocol):
 
     def open_shortcut(self, token: str) -> Shortcut | None: ...
 
+    def try_acknowledge(self, token: str, body: bytes) -> bool:
+        """Record a program's report without a task, or return False to leave it to `respond`."""
+
     def count(self, verb: str, code: str) -> None:
         """Record a finished request in the metrics."""
 

@@ -8,11 +8,12 @@ import msgspec
 
 from coordinator.api.direct import backend, shortcut
 from coordinator.mic import dispatch, service
+from coordinator.mic.kv import readers as kv_readers
 from coordinator.mic.kv import single_keys, streams
 from coordinator.mic.request import context
 from coordinator.support import connection_errors
 from tiercast import errors
-from tiercast.api import base, frames, kv, routes
+from tiercast.api import base, frames, kv, readers, routes
 
 _V = base.Verb
 VERBS: Final = frozenset(
@@ -63,6 +64,12 @@ class Leader:
         if self._ctx.kv is None or self._ctx.kv.replica is None:
             return None
         return shortcut.Shortcut(single_keys.Shortcut(self._ctx, connection_errors.Listener.DIRECT, token))
+
+    def try_acknowledge(self, token: str, body: bytes) -> bool:
+        try:
+            return kv_readers.try_record(self._ctx, token, dispatch.decode(body, readers.Ack))
+        except errors.TiercastError:
+            return False
 
     def count(self, verb: str, code: str) -> None:
         self._requests[verb if verb in _COUNTED else "unknown", code] += 1

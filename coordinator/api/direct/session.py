@@ -23,7 +23,7 @@ from coordinator.api.etcd import budgets
 from coordinator.host import logs
 from coordinator.support import connection_errors
 from tiercast import errors
-from tiercast.api import base, frames, kv
+from tiercast.api import base, frames, kv, readers
 from tiercast.common import limits
 
 CALLS = 128  # in progress on one connection, without streams and waits
@@ -36,8 +36,9 @@ RECEIPT_S = 1.0  # between the `Pong` frames that confirm the parts of a slowly 
 _WAITING = frozenset({frames.STREAM, frames.TURN, base.Verb.KV_WATCH})
 _READS = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH})
 
-_GET, _PUT = base.Verb.KV_GET.value, base.Verb.KV_PUT.value
+_GET, _PUT, _ACK = base.Verb.KV_GET.value, base.Verb.KV_PUT.value, base.Verb.KV_ACK.value
 _encode_json = msgspec.json.Encoder().encode
+_ACKED = _encode_json(readers.Acked())
 _PUT_RESPONSES = (kv.Response(op="put"),)
 
 _LOG = logs.Log("direct")
@@ -209,7 +210,9 @@ class Session(asyncio.Protocol):
         number = request.number
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
-        if request.verb not in _WAITING:
+        if request.verb == _ACK and self._backend.try_acknowledge(self.token, request.body):
+            self._send_result(request, _ACKED)
+        elif request.verb not in _WAITING:
             if not self._try_shortcut(request):
                 self._start_call(request)
         elif len(request.body) > WAIT_BYTES:

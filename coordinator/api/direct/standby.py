@@ -112,6 +112,9 @@ class Standby:
     def open_shortcut(self, _token: str) -> None:
         """Return no shortcut, because every request waits for etcd."""
 
+    def try_acknowledge(self, _token: str, _body: bytes) -> bool:
+        return False
+
     def count(self, verb: str, code: str) -> None:
         self.requests[verb if verb in _COUNTED else "unknown", code] += 1
 

@@ -13,17 +13,18 @@ import msgspec
 
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.kv import operations, reader_table
-from coordinator.mic.request import context
-from coordinator.mic.state import bootstrap, keys
+from coordinator.mic.request import authentication, context, permissions
+from coordinator.mic.state import bootstrap, keys, token_table
+from coordinator.trust import tokens
 from tiercast import errors
-from tiercast.api import readers
+from tiercast.api import base, readers, routes
 from tiercast.common import key_names, limits
 
 COLLECTING_S = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may still go to the previous leader
 LISTED = 1000  # programs in one response
 RECOUNT_S = 0.5  # the least time between two counts that only the silence of a program causes
 _ORDER = {reader_table.REJECTED: 0, reader_table.WAITING: 1, reader_table.SILENT: 2, reader_table.CURRENT: 3}
-_ACKED = readers.Acked()
+_ROUTE = routes.BY_VERB[base.Verb.KV_ACK]
 
 _Found = list[tuple[str, reader_table.Key, reader_table.Entry]]
 
@@ -45,12 +46,26 @@ def collecting_s(ctx: context.RequestContext) -> float:
 
 
 async def acknowledge(ctx: context.RequestContext, caller: context.Caller, request: readers.Ack) -> readers.Acked:
-    """Raises the errors of `record`."""
-    record(ctx, caller, request)
-    return _ACKED
+    """Raises the errors of `_record`."""
+    _record(ctx, caller, request)
+    return readers.Acked()
 
 
-def record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack) -> None:
+def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack) -> bool:
+    """Like `acknowledge` with its checks of the caller, but with the leader's copy of the tokens, which spares a read.
+    The copy may lag for a moment, but a report reveals nothing. Return False if the copy has no such valid token.
+    """
+    stored = ctx.component(token_table.TokenTable).records.get(tokens.public_id(token) or "")
+    if stored is None or stored.is_expired(ctx.clock.wall()) or not tokens.matches(token, stored.digest):
+        return False
+    person = stored.person
+    master = authentication.check_account(ctx, person)
+    permissions.check(person, _ROUTE, master)
+    _record(ctx, context.Caller(person.qualified_name(master), "", _ROUTE.verb, "", person), ack)
+    return True
+
+
+def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack) -> None:
     """Record a report. Raises `NotAllowedError` unless the caller may read the folder, and `BusyError` above the
     token's rate limit for reports, which is separate from that for keys.
     """
