@@ -62,12 +62,13 @@ _ABOUT_QUERY = {
     "key": "The key. A key that does not start with / is relative to /kv/.",
     "prefix": (
         "For keys, set to true to treat `key` as a prefix. For secrets, return only the secrets whose names start "
-        "with this text."
+        "with this text. For programs, the folder that they read."
     ),
     "revision": (
         "The store revision at which to read, or from which to watch. For a rollout, the revision with "
         "which its release began."
     ),
+    "schemas": "Mask `writeOnly` values, and describe the key or folder under its schemas.",
     "short_values": "Include the values that are text of at most 120 bytes.",
     "folders": "If the keys need several pages, list all folders instead of the keys in those folders.",
     "text": "The words that the name of a key must contain, in upper or lower case.",
@@ -95,6 +96,7 @@ _QUERY: dict[str, dict[str, Any]] = {
     "find_unused": _FLAG, "dry_run": _FLAG, "not_converged": _FLAG, "details": _FLAG, "by_site": _FLAG, "full": _FLAG,
     "if_revision": _NUMBER, "index": _NUMBER, "before": _NUMBER, "limit": _NUMBER, "wait": _SPAN,
     "oldest_first": _FLAG, "with_params": _FLAG, "any_kind": _FLAG, "since": _NUMBER,
+    "schemas": _FLAG,
     "short_values": _FLAG,
     "folders": _FLAG,
 }  # fmt: skip

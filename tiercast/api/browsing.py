@@ -22,6 +22,8 @@ class Browse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """Include the values that are text of at most 120 bytes."""
     folders: bool = False
     """If the keys are under `/kv/` and need several pages, list all folders instead of the keys in those folders."""
+    schemas: bool = False
+    """Mark the keys that may hold a `writeOnly` field and omit their values, and describe `key` under its schemas."""
 
 
 class KeySummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,6 +38,36 @@ class KeySummary(msgspec.Struct, frozen=True, kw_only=True):
     lease: int = 0
     left_s: float | None = None
     """The seconds until the key expires unless its lease is renewed. Null without a lease, or if that is unknown."""
+    is_secret: bool | msgspec.UnsetType = msgspec.UNSET
+
+
+class Setting(msgspec.Struct, frozen=True, kw_only=True):
+    """A field of a folder's schema. Its values are given as the texts that a key would have."""
+
+    key: str
+    type: str
+    description: str = ""
+    default: str | None = None
+    is_required: bool = False
+    is_secret: bool = False
+    choices: tuple[str, ...] = ()
+    """All allowed values, if the schema lists them or the type is `boolean`."""
+    choice: str | None = None
+    """The one of `choices` that the key has."""
+    item: KeySummary | None = None
+    """The key, or null if the setting is unset."""
+
+
+class SchemaView(msgspec.Struct, frozen=True, kw_only=True):
+    """What the schemas say about a key or a folder."""
+
+    is_owned: bool = False
+    is_secret: bool = False
+    """Whether the value of this key may hold a `writeOnly` field."""
+    published: Annotated[str, decoding.open_enum("", "partly", "wholly")] = ""
+    """Whether every site that gets any of the folder's keys gets all of them."""
+    settings: tuple[Setting, ...] = ()
+    """For the first page of a folder, the fields of its schema, including those of nested objects."""
 
 
 class Browsed(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +78,8 @@ class Browsed(msgspec.Struct, frozen=True, kw_only=True):
     folders: tuple[str, ...] = ()
     """The first 4,000 prefixes that extend `key` up to the next slash, regardless of `after`."""
     omitted_folders: int = 0
+    schema: SchemaView | msgspec.UnsetType = msgspec.UNSET
+    """Present if `schemas` was requested and a schema covers `key`."""
 
 
 class Search(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -4,11 +4,10 @@ import { banner, buttons, card, empty, facts, keepCurrent, tried } from "./compo
 import { asked } from "./confirm.js";
 import { h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
-import { keyEditor } from "./key_editor.js";
+import { deleteKey, keyEditor } from "./key_editor.js";
 import { historyCard, readHistory } from "./key_history.js";
 import { browse, changeKey, fullName, mayWrite, readKey, shortName } from "./key_store.js";
 import { expiry, sizeOf, valueBlock, valueDifference } from "./key_values.js";
-import { deleteKey } from "./keys.js";
 import { size } from "./words.js";
 
 // As in `kv revert`, the key keeps its lease only if the restored value had one too.
@@ -21,13 +20,13 @@ export async function key(main, { about, query, who }) {
   const name = fullName(about.join("/"));
   const [alert, details, content, past] = [h("div", { role: "alert" }), h("div", {}), h("div", {}), h("div", {})];
   const isWritable = mayWrite(who, name);
-  let [item, history, isEditing, isShown, latest, drawnRevision] = [null, false, false, false, 0, -1];
+  let [item, history, isEditing, isShown, latest, drawnRevision, isSecret] = [null, false, false, false, 0, -1, false];
 
   const report = (message) => show(alert, message && banner("good", message));
   const edit = () => {
-    if (item.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
+    if (item?.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
     isEditing = true;
-    show(content, card("", keyEditor(item, async (message) => {
+    show(content, card("", keyEditor(item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret }, async (message) => {
       isEditing = false;
       drawValue();
       content.querySelector("#edit-key")?.focus();
@@ -50,17 +49,19 @@ export async function key(main, { about, query, who }) {
     const toggle = h("button", { id: "show-values", onclick: () => { isShown = !isShown; drawValue(); } }, isShown ? "Hide values" : "Show values");
     const actions = buttons(toggle, item && isWritable && [h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
       h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(name, item.mod_revision), load) }, "Delete")]);
-    const value = item && (isShown ? valueBlock(item) : h("p", { class: "quiet" }, "The value is hidden."));
+    const value = item && (isShown || isSecret ? valueBlock(item) : h("p", { class: "quiet" }, "The value is hidden."));
     redrawn(content, card((item || history?.entries?.length > 0) && ["Value", actions], value ?? empty("This key does not exist")));
   }
   // The value and the history may be large, so they are read again only after a change.
   async function load() {
     const request = (latest += 1);
-    const summary = (await browse(name, { limit: 1 })).items.find((one) => one.key === name);
-    const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision;
+    const { items, schema } = await browse(name, { limit: 1 });
+    const summary = items.find((one) => one.key === name);
+    const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision || isSecret !== Boolean(schema?.is_secret);
     const [current, changes] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item, history];
     if (request !== latest) return;
-    [item, history] = [current, changes];
+    [item, history, isSecret] = [current, changes, Boolean(schema?.is_secret)];
+    for (const one of [item, ...history?.entries ?? []]) if (one) one.is_secret = isSecret;
     const expires = item && expiry(summary?.lease === item.lease ? summary : item);
     refresh(details, item && card("", facts([["Size", size(sizeOf(item))], ["Store revision", String(item.mod_revision)],
       ["Expires", expires ? [expires, expires.title && h("small", { class: "values" }, `${expires.title}, unless it is renewed`)] : "Never"]])));
@@ -70,6 +71,6 @@ export async function key(main, { about, query, who }) {
   }
   await load();
   show(main, folderHeading("Keys", "keys", shortName(name)), alert, content, details, past);
-  if (query.has("edit") && item && isWritable) await tried(alert, edit)();
+  if (query.has(item ? "edit" : "add") && isWritable) await tried(alert, edit)();
   return keepCurrent(main, load);
 }

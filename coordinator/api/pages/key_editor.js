@@ -1,17 +1,23 @@
-// Edits the value of a key. Saving keeps everything that the user has not changed: the line endings and the lease.
+// Edits or deletes a key. Saving keeps everything that the user has not changed: the line endings and the lease.
 
 import { banner, field, form } from "./components.js";
-import { asked } from "./confirm.js";
+import { asked, confirmed } from "./confirm.js";
 import { h, show } from "./dom.js";
 import { changeKey, readKey } from "./key_store.js";
-import { valueDifference } from "./key_values.js";
+import { valueDifference, visible } from "./key_values.js";
 import { splitLines, withLineEndingsOf } from "./line_diff.js";
 
 export const valueInput = (value = "") => h("textarea", { class: "value", rows: Math.min(20, splitLines(value).length + 3), spellcheck: "false", autocapitalize: "none", autocorrect: "off", value });
 
-// `item` is the key as it was read. `close` is called with a message after saving, and without one after Cancel.
+export async function deleteKey(key, revision) {
+  if (!await confirmed("The key is deleted for every program that uses it.", "Delete", visible(key))) return;
+  if (!await changeKey(key, revision, { op: "delete" })) throw { detail: "Somebody else has changed the key, so it was not deleted", hint: "Check the current value first." };
+}
+
+// `item` is the key as it was read, or has the `mod_revision` 0 for a new key. `close` is called with a message after saving, and without one after Cancel.
 export function keyEditor(item, close) {
-  const input = valueInput(item.value);
+  const input = valueInput(item.is_secret ? "" : item.value);
+  input.classList.toggle("masked", Boolean(item.is_secret));
   const untouched = input.value;
   let conflicting = null; // the key after somebody else's change, once the user has seen that change
 
@@ -26,12 +32,13 @@ export function keyEditor(item, close) {
     conflicting = current;
   };
   const submit = async (result) => {
-    if (input.value === untouched) return close("The value is unchanged, so nothing was saved.");
+    if (input.value === untouched && item.mod_revision) return close("The value is unchanged, so nothing was saved.");
     if (!conflicting) return save(result, item);
-    const draft = { value: withLineEndingsOf(item.value, input.value), encoding: "" };
+    const draft = { value: withLineEndingsOf(item.value, input.value), encoding: "", is_secret: item.is_secret };
     if (await asked(["Your text replaces the value that somebody else has written:", valueDifference(conflicting, draft)], "Overwrite")) await save(result, conflicting);
   };
-  const element = form("Save", [field("Value", input, item.lease ? "The key keeps its lease, so it expires at the same time." : "")], submit);
+  const hints = [item.is_secret && "Your text replaces the whole masked value.", item.lease && "The key keeps its lease, so it expires at the same time."];
+  const element = form("Save", [field("Value", input, hints.filter(Boolean).join(" "))], submit);
   element.querySelector(".buttons").append(h("button", { type: "button", onclick: () => close() }, "Cancel"));
   return element;
 }

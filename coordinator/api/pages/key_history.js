@@ -1,7 +1,7 @@
 // The history of a key with the differences between its values, and the recent changes in a folder.
 
 import { get } from "./api.js";
-import { buttons, card, empty, onDemand } from "./components.js";
+import { buttons, card, empty, onDemand, withCode } from "./components.js";
 import { h } from "./dom.js";
 import { KV, keyAddress, shortName } from "./key_store.js";
 import { valueDifference, visible } from "./key_values.js";
@@ -9,8 +9,8 @@ import { table } from "./table.js";
 import { time } from "./words.js";
 
 const RECENT = 50;
-const ACTIONS = { put: "Set", delete: "Deleted", expire: "Expired", gap: "Changes may be missing here" };
-const turnOn = () => ["To keep a history, add a prefix to ", h("code", {}, "keys.history"), " in the document."];
+const ACTIONS = { put: "Set", delete: "Deleted", expire: "Expired", gap: "Changes may be missing here", schema: "Changed the schema" };
+const turnOn = () => withCode("To keep a history, give the folder a schema with `tiercast kv apply --schema`, or run `tiercast kv configure PREFIX --history`.");
 
 // Resolves to null if the coordinator is too old to keep a history.
 const readPage = (query) => get(`${KV}/history`, query).catch((problem) => {
@@ -53,7 +53,8 @@ export function recentChanges(prefix) {
   return card("", onDemand("Recent changes", async () => {
     const history = await readPage({ key: prefix, prefix: true, limit: RECENT });
     if (!history) return empty("The coordinator is too old to keep a history");
-    const name = ({ key, encoding }) => {
+    const name = ({ key, encoding, type }) => {
+      if (type === "schema") return visible(shortName(key));
       const text = encoding ? textKey(key) : key;
       return text === null ? `${key} (base64)` : h("a", { href: keyAddress(text) }, visible(shortName(text)));
     };

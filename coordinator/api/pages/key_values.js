@@ -1,7 +1,8 @@
 // Displays the names, values and remaining times of keys, and the difference between two values.
 
 import { onDemand } from "./components.js";
-import { h } from "./dom.js";
+import { h, redrawn } from "./dom.js";
+import { readKey } from "./key_store.js";
 import { changedLines, splitLines } from "./line_diff.js";
 import { age, count, size, time } from "./words.js";
 
@@ -14,9 +15,27 @@ export const visible = (text) => text.replace(/[\0-\x08\n-\x1f\x7f]/g, (characte
 
 export const sizeOf = ({ value, encoding }) => (encoding ? atob(value).length : new TextEncoder().encode(value).length);
 
-export function valueBlock({ value, encoding }) {
+// Stands for a value that may hold a field that the schema marks writeOnly.
+export const masked = () => h("span", { class: "quiet", title: "The schema marks this value writeOnly" }, "Masked");
+
+export function valueBlock({ value, encoding, is_secret: isSecret }) {
+  if (isSecret) return h("p", {}, masked());
   if (!value) return h("span", { class: "quiet" }, "Empty ");
   return [h("pre", { class: "wrapped", tabindex: 0 }, value.split(/\r?\n/).map(visible).join("\n")), encoding && h("small", {}, "Binary, shown as base64 ")];
+}
+
+// `item` is an entry of a listing. A value that is not short is read when the user asks for it.
+export function valueCell(item, button) {
+  if (item.is_secret) return masked();
+  if (typeof item.short_value === "string") return item.short_value ? h("code", { class: "short" }, visible(item.short_value)) : h("span", { class: "quiet" }, "Empty");
+  const cell = h("div", {});
+  const hide = () => redrawn(cell, button("Show", async () => {
+    const current = await readKey(item.key, item.encoding);
+    if (!current) throw { detail: "This key has been deleted" };
+    redrawn(cell, valueBlock(current), button("Hide", hide));
+  }), item.size_bytes !== undefined && h("small", {}, ` ${size(item.size_bytes)}`));
+  hide();
+  return cell;
 }
 
 // `summary` is an entry of a listing. Without a lease, a key never expires.
@@ -70,6 +89,7 @@ function textDifference(oldText, newText) {
 
 // Shows how `after` differs from `before`, or the whole of `after` if there is nothing to compare it with.
 export function valueDifference(before, after) {
+  if (before?.is_secret || after.is_secret) return h("p", {}, masked());
   if (before && before.value === after.value && before.encoding === after.encoding) return h("p", { class: "quiet" }, "The value is the same.");
   const isComparable = before && !before.encoding && !after.encoding;
   const draw = () => (isComparable ? textDifference(before.value, after.value) : valueBlock(after));

@@ -1,15 +1,16 @@
 // The Keys page: the key-value store as folders. Values may be confidential, so they are fetched only on request.
 
 import { buttons, card, empty, field, form, keepCurrent, textInput, tried } from "./components.js";
-import { confirmed } from "./confirm.js";
 import { changeDetector, h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
-import { valueInput } from "./key_editor.js";
+import { deleteKey, valueInput } from "./key_editor.js";
 import { recentChanges } from "./key_history.js";
-import { browse, changeKey, fullName, keyAddress, mayWrite, readKey, shortName } from "./key_store.js";
-import { expiry, valueBlock, visible } from "./key_values.js";
+import { browse, changeKey, fullName, keyAddress, mayWrite, shortName } from "./key_store.js";
+import { expiry, valueCell, visible } from "./key_values.js";
+import { settingsCard } from "./settings.js";
+import { readersCard } from "./settings_readers.js";
 import { table } from "./table.js";
-import { count, size } from "./words.js";
+import { count } from "./words.js";
 
 const PAGE = 200;
 const LAST_CHARACTER = "\u{10ffff}";
@@ -22,11 +23,6 @@ function folderOf({ key, encoding }, prefix) {
   return slash < 0 ? "" : key.slice(0, slash + 1);
 }
 
-export async function deleteKey(key, revision) {
-  if (!await confirmed("The key is deleted for every program that uses it.", "Delete", visible(key))) return;
-  if (!await changeKey(key, revision, { op: "delete" })) throw { detail: "Somebody else has changed the key, so it was not deleted", hint: "Check the current value first." };
-}
-
 // The browser remembers the choice for each account.
 function shortValuesChoice({ domain, name }, changed) {
   const setting = `tiercast.short-values ${domain}/${name}`;
@@ -36,18 +32,6 @@ function shortValuesChoice({ domain, name }, changed) {
     input.addEventListener("change", () => localStorage.setItem(setting, input.checked));
   } catch { /* without storage, the choice ends with the page */ }
   return input;
-}
-
-function valueCell(item, button) {
-  if (typeof item.short_value === "string") return item.short_value ? h("code", { class: "short" }, visible(item.short_value)) : h("span", { class: "quiet" }, "Empty");
-  const cell = h("div", {});
-  const hide = () => redrawn(cell, button("Show", async () => {
-    const current = await readKey(item.key, item.encoding);
-    if (!current) throw { detail: "This key has been deleted" };
-    redrawn(cell, valueBlock(current), button("Hide", hide));
-  }), item.size_bytes !== undefined && h("small", {}, ` ${size(item.size_bytes)}`));
-  hide();
-  return cell;
 }
 
 function newKeyForm(prefix, draw) {
@@ -66,7 +50,8 @@ export async function keys(main, { query, who }) {
   const [search, isWritable] = [textInput({ value: prefix }), mayWrite(who, prefix)];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
   const [shortValues, hasChanged] = [shortValuesChoice(who, tried(alert, draw)), changeDetector()];
-  let [pageCount, latest, rows] = [1, 0, new Map()];
+  const [settings, readers, listCard] = [settingsCard(prefix, isWritable, alert, draw), readersCard(prefix), card("", list)];
+  let [pageCount, latest, rows, schema] = [1, 0, new Map(), null];
 
   const nameInFolder = (key) => visible(key.slice(prefix.lastIndexOf("/") + 1) || key);
   const folderRow = (folder) => ({ cells: [h("a", { href: address(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
@@ -80,9 +65,10 @@ export async function keys(main, { query, who }) {
   };
   async function draw() {
     const [request, folders, items] = [(latest += 1), new Set(), []];
-    let [after, more, omitted] = ["", true, 0];
+    let [after, more, omitted, view] = ["", true, 0, null];
     for (let number = 0; more && number < pageCount; number += 1) {
       const page = await browse(prefix, { limit: PAGE, after, shortValues: shortValues.checked, folders: true });
+      view ??= page.schema;
       for (const folder of [...page.folders ?? [], ...page.items.map((item) => folderOf(item, prefix))]) if (folder) folders.add(folder);
       items.push(...page.items.filter((item) => !folderOf(item, prefix)));
       [more, omitted] = [page.more && page.items.length > 0, page.omitted_folders || omitted];
@@ -90,7 +76,10 @@ export async function keys(main, { query, who }) {
       after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
     }
     if (request !== latest) return;
-    const entries = [...folders, ...items];
+    settings.draw(schema = view);
+    const described = new Set(schema?.settings.map(({ key }) => key));
+    const entries = [...folders, ...items.filter(({ key }) => !described.has(key))];
+    listCard.hidden = described.size > 0 && !entries.length && !more;
     const identities = entries.map((entry) => JSON.stringify(typeof entry === "string" ? entry : { ...entry, left_s: 0 }));
     rows = new Map(entries.map((entry, index) => { // an unchanged key keeps its displayed value
       const row = rows.get(identities[index]) ?? (typeof entry === "string" ? folderRow(entry) : keyRow(entry));
@@ -103,9 +92,10 @@ export async function keys(main, { query, who }) {
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
   await draw();
+  readers.load(schema);
   const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
   show(main, folderHeading("Keys", "keys", shortName(prefix)),
     h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open"), h("label", {}, shortValues, " Show short values")),
-    alert, card("", list), prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
-  return keepCurrent(main, draw);
+    alert, settings.element, listCard, readers.element, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
+  return keepCurrent(main, () => draw().then(() => readers.load(schema)));
 }

@@ -7,9 +7,12 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 import anyio.lowlevel
+import anyio.to_thread
+import msgspec
 
-from coordinator.mic.keyspace import key_access
-from coordinator.mic.kv import leases, operations
+from coordinator.config.key_schemas import checking
+from coordinator.mic.keyspace import key_access, schema_problems
+from coordinator.mic.kv import leases, operations, setting_list
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import port
@@ -35,13 +38,75 @@ async def browse(ctx: context.RequestContext, caller: context.Caller, request: b
         folders, names = await _folders_and_keys(access, prefix)
         page = await _read_keys(access, prefix, heapq.nsmallest(limit + 1, filter(after.__lt__, names)), limit)
     access.charge(len(page.items))
-    attached = {item.lease for item in page.items if item.lease}
-    left_s = {lease: await leases.time_left_s(ctx, access.space, lease) for lease in sorted(attached)}
-    items = (_summary(item, left_s.get(item.lease), with_value=request.short_values) for item in page.items)
+    schemas: list[checking.Folder] = []
+    if request.schemas:
+        await access.space.load_schemas()
+        names = [prefix, *(item.key for item in page.items)]
+        schemas = await schema_problems.covering(access.space.schemas, access.space.owned, names)
     listed = tuple(heapq.nsmallest(browsing.LISTED_FOLDERS, folders))
+    own = [schema for schema in schemas if prefix.startswith(schema.prefix)]
     return browsing.Browsed(
-        items=tuple(items), more=page.more, folders=listed, omitted_folders=len(folders) - len(listed)
+        items=await _summaries(ctx, access, page.items, request, schemas),
+        more=page.more,
+        folders=listed,
+        omitted_folders=len(folders) - len(listed),
+        schema=await _describe(ctx, access, prefix, request, own) if own else msgspec.UNSET,
     )
+
+
+async def _summaries(
+    ctx: context.RequestContext,
+    access: operations.Access,
+    items: Sequence[port.KeyValue],
+    request: browsing.Browse,
+    schemas: Sequence[checking.Folder],
+) -> tuple[browsing.KeySummary, ...]:
+    attached = {item.lease for item in items if item.lease}
+    left_s = {lease: await leases.time_left_s(ctx, access.space, lease) for lease in sorted(attached)}
+    return tuple(
+        _summary(item, left_s.get(item.lease), with_value=request.short_values, is_secret=_is_secret(schemas, item.key))
+        for item in items
+    )
+
+
+def _is_secret(schemas: Sequence[checking.Folder], key: bytes) -> bool:
+    """An owned folder cannot store a secret, so only the document's schemas mask a value."""
+    return any(not one.owned and key.startswith(one.prefix) and one.holds_secret(key) for one in schemas)
+
+
+async def _describe(
+    ctx: context.RequestContext,
+    access: operations.Access,
+    prefix: bytes,
+    request: browsing.Browse,
+    schemas: Sequence[checking.Folder],
+) -> browsing.SchemaView:
+    """`schemas` are those that cover the prefix. A folder's own schema comes last, and describes the settings."""
+    schema, folder, publisher = schemas[-1], prefix.decode(), access.space.publisher
+    if not folder.endswith("/") or request.after:
+        return browsing.SchemaView(is_owned=schema.owned, is_secret=_is_secret(schemas, prefix))
+    shape = schema.shape.at(folder.removeprefix(schema.prefix.decode()).split("/")[:-1])
+    scan = await access.scan(store_watch.ScanQuery(prefix, limits.KV_CHECKED_KEYS), 0)
+    access.charge(len(scan.items))
+    stored = {item.key.decode(errors="replace"): item for item in scan.items}
+    values = {key: item.value for key, item in stored.items()}
+    settings = [] if scan.more else await anyio.to_thread.run_sync(list, setting_list.find(shape, folder, values))
+    found = await _summaries(ctx, access, [stored[one.key] for one in settings if one.key in stored], request, schemas)
+    items = {item.key: item for item in found}
+    reached = [
+        prefix.startswith(published)
+        for published in ({} if publisher is None else publisher.sites()).values()
+        if any(prefix.startswith(one) or one.startswith(prefix) for one in published)
+    ]
+    return browsing.SchemaView(
+        is_owned=schema.owned,
+        published="" if not reached else "wholly" if all(reached) else "partly",
+        settings=tuple(_with_item(one, items.get(one.key)) for one in settings),
+    )
+
+
+def _with_item(setting: browsing.Setting, item: browsing.KeySummary | None) -> browsing.Setting:
+    return msgspec.structs.replace(setting, item=item, choice=None if item and item.is_secret else setting.choice)
 
 
 async def _folders_and_keys(access: operations.Access, prefix: bytes) -> tuple[list[str], list[bytes]]:
@@ -78,9 +143,9 @@ async def _all_names(access: operations.Access) -> AsyncIterator[Sequence[bytes]
         await anyio.lowlevel.checkpoint()
 
 
-def _summary(item: port.KeyValue, left_s: float | None, *, with_value: bool) -> browsing.KeySummary:
+def _summary(item: port.KeyValue, left_s: float | None, *, with_value: bool, is_secret: bool) -> browsing.KeySummary:
     name = key_access.to_api_item(item, keys_only=True)
-    is_wanted = with_value and not name.encoding and len(item.value) <= browsing.SHORT_VALUE_BYTES
+    is_wanted = with_value and not (name.encoding or is_secret) and len(item.value) <= browsing.SHORT_VALUE_BYTES
     return browsing.KeySummary(
         key=name.key,
         encoding=name.encoding,
@@ -89,6 +154,7 @@ def _summary(item: port.KeyValue, left_s: float | None, *, with_value: bool) -> 
         short_value=_text(item.value) if is_wanted else None,
         lease=item.lease,
         left_s=left_s,
+        is_secret=is_secret or msgspec.UNSET,
     )
 
 

@@ -203,5 +203,5 @@ async def test_a_wrong_flag_is_traced_to_its_author_and_reverted_unless_it_has_c
     await keys.expect("The key was reverted")
     assert (await keys.get("flags/checkout"))["value"] == "/wA="
     await keys.person.go("key/unrecorded")
-    await keys.expect("add a prefix to keys.history")
+    await keys.expect("or run tiercast kv configure PREFIX --history")
     assert keys.person.wrong == []

@@ -1,0 +1,166 @@
+"""The page of a folder that has a schema, and the masks for passwords, in Chromium with a real coordinator."""
+
+import json
+
+import pytest
+from playwright.async_api import expect
+
+from coordinator.mic.kv import delivery, publishing
+from tests.integration.web.test_pages_keys import HOSTILE, Keys
+from tests.support import browser, simulated_chain
+from tiercast.api import base, kv, people, readers
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
+    pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
+]
+PASSWORD = {"anyOf": [{"type": "string", "writeOnly": True}, {"type": "null"}]}
+SHOP = {
+    "properties": {
+        "checkout": {"type": "boolean", "default": True, "description": f"Whether customers can pay {HOSTILE}"},
+        "level": {"$ref": "#/$defs/Level", "default": "info"},
+        "price": {"type": "integer", "description": "In cents"},
+        "db": {"$ref": "#/$defs/Database", "default": {"port": 6432}},
+    },
+    "required": ["price"],
+    "$defs": {
+        "Level": {"type": "string", "enum": ["debug", "info", HOSTILE]},
+        "Database": {"properties": {"port": {"type": "integer", "default": 5432}, "password": PASSWORD}},
+    },
+}
+LEGACY = {
+    "properties": {
+        "password": PASSWORD | {"default": "hunter0"},
+        "logins": {"type": "array", "items": {"properties": {"password": PASSWORD}}},
+    }
+}
+
+
+@pytest.fixture(scope="module")
+async def keys(anyio_backend):
+    section = {"history": ["legacy/"], "publish": ["shop/", "legacy/part/"], "schemas": {"legacy/": LEGACY}}
+    text = f"{simulated_chain.source(1)}keys: {json.dumps(section)}\n"
+    async with simulated_chain.running(1, text) as chain, browser.opened(chain) as person:
+        publishing.Publisher(chain.mic.ctx, None)  # no server connects to it
+        await chain.call(base.Verb.PERSON_ADD, people.AddPerson(name="ci", role="operator", password="other words"))
+        await chain.call(base.Verb.PERSON_ADD, people.AddPerson(name="vic", role="viewer", password="secret words"))
+        request = people.CreateToken(name="ci", scopes=("schema:shop/", "kv"))
+        keys = Keys(chain, person, (await chain.call(base.Verb.TOKEN_CREATE, request))["token"])
+        guard = kv.FolderGuard(prefix="shop/", revision=await keys.put("shop/price", "12"), count=1)
+        await keys.call(
+            base.Verb.KV_TXN, kv.Txn(folder=guard, schema=kv.SchemaChange(prefix="shop/", text=json.dumps(SHOP)))
+        )
+        await person.login()
+        yield keys
+
+
+@pytest.fixture(autouse=True)
+def _no_wait_for_relays(monkeypatch):
+    monkeypatch.setattr(delivery, "SETTLE_S", 0.0)  # the coordinator's clock stands still
+
+
+def cells(keys, name, table="Settings"):
+    return keys.page.get_by_role("table", name=table).get_by_role("row").filter(has_text=name).get_by_role("cell")
+
+
+async def test_a_folder_lists_its_settings_and_its_programs_as_text(keys):
+    revision = await keys.put("shop/price", "13")
+    for pid, host, fields in (
+        (1, "web-1", {"revision": revision}),
+        (2, "web-2", {"revision": revision}),
+        (3, "web-2", {"revision": 1, "rejected": revision, "reason": HOSTILE}),
+    ):
+        ack = readers.Ack(prefix="shop/", id=str(pid), host=host, program="shop", pid=pid, keys=1, **fields)
+        await keys.call(base.Verb.KV_ACK, ack)
+    await keys.person.go("keys?folder=shop/")
+    await expect(cells(keys, "checkout")).to_contain_text([HOSTILE, "boolean", "true", "Unset"])
+    await expect(cells(keys, "price")).to_contain_text(["In cents", "integer", "Required", "Show"])
+    await expect(cells(keys, "db/port")).to_contain_text(["db/port", "integer", "6432", "Unset", "Set"])
+    await expect(cells(keys, "db/password")).to_have_text(
+        ["db/password", "string or null", "", "From a secret or the environment", ""]
+    )
+    await keys.expect("PublishedYes")
+    await keys.expect(f"0 of {len(keys.chain.mic.ctx.convergence.targets)} have stored the current revision")
+    await keys.expect("2 of 3 use the current revision")
+    await expect(keys.page.get_by_role("table", name="Programs").locator("td.name")).to_have_text(
+        ["web-2", "web-2", "web-1"]
+    )
+    await expect(cells(keys, "pid 3", "Programs").last).to_have_text(f"Rejected revision {revision}: {HOSTILE}")
+    assert await keys.page.locator("img").count() == 0
+    assert await keys.person.violations() == []
+    assert keys.person.wrong == []
+
+
+async def test_a_switch_and_a_list_write_after_a_question_and_never_over_another_change(keys):
+    await keys.person.go("keys?folder=shop/")
+    switch, level = keys.page.get_by_role("switch", name="checkout"), keys.page.get_by_role("combobox", name="level")
+    await switch.click()
+    await keys.click("Cancel")
+    await expect(switch).to_be_checked()
+    assert await keys.get("shop/checkout") is None
+    await switch.click()
+    await keys.click("Change")
+    await expect(switch).not_to_be_checked()
+    assert (await keys.get("shop/checkout"))["value"] == "false"
+    await level.select_option(HOSTILE)
+    await keys.put("shop/level", "debug")
+    await keys.click("Change")
+    await keys.expect("Somebody else has changed the key")
+    await expect(level).to_have_value("debug")
+    await level.select_option(HOSTILE)
+    await keys.click("Change")
+    await expect(level).to_have_value(HOSTILE)
+    assert (await keys.get("shop/level"))["value"] == HOSTILE
+
+
+async def test_an_unset_setting_can_be_set_to_a_value_that_its_schema_allows(keys):
+    await keys.person.go("keys?folder=shop/")
+    await keys.page.get_by_role("link", name="Set /kv/shop/db/port").click()
+    for value, result in (("many", "the schema rejects"), ("7000", "The key was saved")):
+        await keys.page.get_by_role("textbox", name="Value").fill(value)
+        await keys.click("Save")
+        await keys.expect(result)
+    assert (await keys.get("shop/db/port"))["value"] == "7000"
+
+
+async def test_a_password_under_the_documents_schema_is_masked_everywhere_and_can_be_replaced(keys):
+    async def check_masked():
+        await keys.expect("Masked")
+        assert "hunter" not in await keys.page.content()
+
+    await keys.put("legacy/logins", '[{"password": "hunter1"}]')
+    for value in ("hunter2", "hunter3"):
+        await keys.put("legacy/password", value)
+    await keys.person.go("keys?folder=legacy/")
+    await keys.page.get_by_label("Show short values").check()
+    await keys.page.reload()
+    await keys.expect("Only partly")
+    await expect(keys.page.get_by_text("Masked")).to_have_count(2)
+    await check_masked()
+    await keys.person.go("key/legacy/password")
+    await keys.click("Show values")
+    await keys.page.get_by_role("button", name="Revert to this value").click()
+    await expect(keys.page.get_by_role("dialog")).to_contain_text("Masked")
+    await check_masked()
+    await keys.click("Cancel")
+    await keys.click("Edit")
+    await expect(field := keys.page.get_by_role("textbox", name="Value")).to_have_value("")
+    await field.fill("hunter4")
+    await keys.put("legacy/password", "hunter5")
+    await keys.click("Save")
+    await keys.expect("Somebody else has changed the key")
+    await keys.click("Save")
+    await check_masked()
+    await keys.click("Overwrite")
+    await keys.expect("The key was saved")
+    assert (await keys.get("legacy/password"))["value"] == "hunter4"
+
+
+async def test_a_viewer_sees_the_settings_but_cannot_change_them(keys):
+    await keys.page.get_by_role("button", name="Log out").click()
+    await keys.person.login("vic")
+    await keys.person.go("keys?folder=shop/")
+    await expect(keys.page.get_by_role("switch", name="checkout")).to_be_disabled()
+    await expect(keys.page.get_by_role("combobox", name="level")).to_be_disabled()
+    await expect(keys.page.get_by_role("link", name="Edit")).to_have_count(0)
