@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from bench import machine, measures, showing
-from bench.kv import fan_out, importing, load, local, python_client, render, systems
+from bench.kv import fan_out, importing, load, local, python_client, render, settings, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator.cli.output import printing
@@ -55,7 +55,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.IntRange(1, 1_000),
     default=20,
     show_default=True,
-    help="The number of changes to send to local watchers, or to make with --published or --render.",
+    help="The number of changes to send to local watchers, or to make with --published, --render or --settings.",
 )
 @click.option(
     "--failovers",
@@ -89,6 +89,20 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.IntRange(1, 30_000),
     metavar="KEYS",
     help="Measure `kv import` of this many keys instead, and of ten times as many.",
+)
+@click.option(
+    "--settings",
+    "programs",
+    type=click.IntRange(1, 10_000),
+    metavar="PROGRAMS",
+    help="Measure a change until this many programs have acknowledged it instead, and compare it with etcd.",
+)
+@click.option(
+    "--idle-settings",
+    "idle_programs",
+    type=click.IntRange(1, 10_000),
+    metavar="PROGRAMS",
+    help="Measure the coordinator's CPU use for the reports of this many idle programs instead.",
 )
 @click.option(
     "--servers",
@@ -133,7 +147,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     multiple=True,
     default=tuple(python_client.STORES),
     show_default=True,
-    help="Where Tiercast keeps its data for --python.",
+    help="Where Tiercast keeps its data for --python and --idle-settings.",
 )
 @click.option("--none", "local_only", is_flag=True, help="Measure only the local watchers.")
 @click.option("-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True)
@@ -142,7 +156,7 @@ def kv(  # noqa: PLR0913 one for each option
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
     restart_keys: int | None = None, import_keys: int | None = None,
-    stores: Sequence[str] = tuple(python_client.STORES),
+    stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -154,6 +168,10 @@ def kv(  # noqa: PLR0913 one for each option
             result = runner.run(_published(servers, sites, changes))
         elif renders:
             result = runner.run(render.measure(changes))
+        elif programs:
+            result = runner.run(settings.measure_change(programs, changes))
+        elif idle_programs:
+            result = [one for store in stores for one in runner.run(settings.measure_idle(idle_programs, store))]
         elif import_keys:
             result = runner.run(importing.measure(import_keys))
         elif restart_keys:

@@ -1,0 +1,177 @@
+"""Measures the acknowledgements of settings: the time from a write to the last one, and their cost when idle.
+
+Both systems have real Python clients, with one connection for each program and the same number of processes. They run
+one after the other, so that the idle work of one system's programs does not delay the other system.
+"""
+
+import asyncio
+import contextlib
+import pathlib
+import shutil
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+import tiercast
+from bench import measures
+from bench.demo import cleanup, cluster, observe
+from bench.kv import fan_out, load, settings_program, systems
+from bench.peers import client_group, etcd_clients
+from bench.propagation import programs
+from bench.store import etcd
+from tiercast import errors
+from tiercast.api import readers
+from tiercast.connection import api_client, contexts, key_requests
+from tiercast.connection.portable import runtimes
+
+PER_PROCESS = 50  # programs that share one interpreter
+WARM_UP = 3  # changes
+PAUSE_S = 0.3  # between two changes
+IDLE_S = 3 * readers.REPORT_S
+_KEYS = {"price": "0", "currency": "EUR", "banner": "Sale", "checkout": "true", "pool_size": "20", "timeout_s": "1.5"}
+_PRICE = f"{settings_program.FOLDER}price"
+_LIST = api_client.Ask(path=f"{key_requests.KV}/readers?prefix={settings_program.FOLDER}&wait=10s")
+
+
+class _EtcdAcks(etcd_clients.Watching):
+    def __init__(self, count: int) -> None:
+        super().__init__(etcd_clients.ACKS, etcd_clients.ACKS_END)
+        self._acks = client_group.Acks(count)
+
+    def changed(self, value: memoryview) -> None:
+        self._acks.add(int(bytes(value)))
+
+    async def change(self, price: int) -> None:
+        self._acks.expect(price)
+        self.put(_PRICE.encode(), b"%d" % price)
+        await self._acks.all()
+
+
+class _Operator:
+    """Changes a setting and waits for the programs, with the requests of `kv apply --wait`."""
+
+    def __init__(self, running: cluster.World, count: int) -> None:
+        saved = contexts.read(running.context_file)
+        context, authority = saved.contexts[saved.current], running.root / "ca.pem"
+        authority.write_text(context.ca, encoding="utf-8")
+        self.client = tiercast.Client(servers=context.servers, ca=authority, token=context.token)
+        self._count = count
+
+    def wait(self) -> None:
+        deadline = time.monotonic() + load.SEEN_S
+        while True:
+            listed = runtimes.run(self.client._api.send(_LIST)).as_(readers.Readers)  # noqa: SLF001 as a command does
+            if listed.current == self._count:
+                return
+            if time.monotonic() > deadline:
+                raise observe.UnseenError(f"only {listed.current} of {self._count} programs have acknowledged a change")
+
+    async def change(self, price: int) -> None:
+        self.client.put(_PRICE, str(price))
+        self.wait()
+
+
+@contextlib.asynccontextmanager
+async def _programs(running: cluster.World, kind: str, count: int, port: int = 0) -> AsyncIterator[list[int]]:
+    """Run programs of one kind, and yield the IDs of their processes."""
+    async with contextlib.AsyncExitStack() as stack:
+        pids = []
+        for first in range(0, count, PER_PROCESS):
+            size = min(PER_PROCESS, count - first)
+            argv = (sys.executable, "-P", "-m", settings_program.__name__, kind, str(size), str(port))
+            process = await programs.start(kind, argv, running.root, {contexts.VARIABLE: str(running.context_file)})
+            stack.push_async_callback(process.end)
+            await process.hear()
+            pids.append(process.pid)
+        yield pids
+
+
+async def _time_changes(
+    case: str, change: Callable[[int], Awaitable[None]], servers: Sequence[int], pids: Sequence[int], changes: int
+) -> list[measures.Measure]:
+    used, samples = load.Used([*servers, *pids]), []
+    for price in range(1, WARM_UP + changes + 1):
+        await asyncio.sleep(PAUSE_S)
+        before = time.monotonic(), fan_out.cpu_s(servers), fan_out.cpu_s(pids)
+        await change(price)
+        after = time.monotonic(), fan_out.cpu_s(servers), fan_out.cpu_s(pids)
+        samples.append([1000 * (end - start) for start, end in zip(before, after, strict=True)])
+    names = ("last_ack_ms", "server_cpu_ms_per_change", "programs_cpu_ms_per_change")
+    medians = map(statistics.median, zip(*samples[WARM_UP:], strict=True))
+    return fan_out.figures(case, dict(zip(names, medians, strict=True)), used)
+
+
+async def measure_change(count: int, changes: int) -> list[measures.Measure]:
+    """Return the median time from a write to the last acknowledgement for both systems, and their ratio."""
+    systems.check_extra()
+    if shutil.which("etcd") is None:
+        raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
+    subject = f"one change to {count} programs"
+    async with systems.ours() as running:
+        operator = _Operator(running, count)
+        with contextlib.closing(operator.client):
+            for name, value in _KEYS.items():
+                operator.client.put(settings_program.FOLDER + name, value)
+            async with _programs(running, "settings", count) as pids:
+                operator.wait()
+                servers = cleanup.lasting_pids(running.directory("c1"))
+                ours = await _time_changes(f"tiercast, {subject}", operator.change, servers, pids, changes)
+        await asyncio.to_thread(running.cut_power, ["c1"])
+        member, acks = etcd.Etcd(running.root, 1), _EtcdAcks(count)
+        try:
+            await member.start()
+            for name, value in _KEYS.items():
+                await member.put((settings_program.FOLDER + name).encode(), value.encode())
+            await client_group.connect(acks, member.port)
+            await acks.watching.wait()
+            async with _programs(running, "etcd", count, member.port) as pids:
+                theirs = await _time_changes(f"etcd, {subject}", acks.change, member.pids, pids, changes)
+        finally:
+            await member.close()
+    ratio, foreign = round(ours[0].value / theirs[0].value, 4), max(ours[0].foreign, theirs[0].foreign)
+    case = f"tiercast against etcd, {subject}"
+    return [
+        *ours,
+        *theirs,
+        measures.Measure(bench="kv", case=case, figure="last_ack_ratio", value=ratio, foreign=foreign),
+    ]
+
+
+async def measure_idle(count: int, store: str) -> list[measures.Measure]:
+    """Return the share of one core that the coordinator's server needs for plain watches, for as many idle programs,
+    and the difference, which is the cost of the reports.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        options: tuple[str, ...] = ()
+        if store == "etcd":
+            member = etcd.Etcd(
+                pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1
+            )
+            stack.push_async_callback(member.close)
+            await member.start()
+            options = ("--store", f"etcd://{settings_program.HOST}:{member.port}/tiercast")
+        running = await stack.enter_async_context(systems.ours(*options))
+        operator = _Operator(running, count)
+        stack.enter_context(contextlib.closing(operator.client)).put(_PRICE, "0")
+        async with _programs(running, "watch", count):
+            watches = await _idle_percent(running)
+        async with _programs(running, "settings", count) as pids:
+            operator.wait()
+            used = load.Used([*cleanup.lasting_pids(running.directory("c1")), *pids])
+            total = await _idle_percent(running)
+            operator.wait()
+            values = {
+                "watches_cpu_percent": watches,
+                "settings_cpu_percent": total,
+                "reports_cpu_percent": total - watches,
+            }
+            return fan_out.figures(f"tiercast, {count} idle programs, {store} store", values, used)
+
+
+async def _idle_percent(running: cluster.World) -> float:
+    servers = cleanup.lasting_pids(running.directory("c1"))
+    before_s = fan_out.cpu_s(servers)
+    await asyncio.sleep(IDLE_S)
+    return 100 * (fan_out.cpu_s(servers) - before_s) / IDLE_S
