@@ -290,6 +290,7 @@ def load_plugin(name: str, entry_points: Iterable["importlib.metadata.EntryPoint
     entry = next((entry_point for entry_point in entry_points if entry_point.name == name), None)
     if entry is None:
         return None
+    own_packages.prepare_for(entry.module)
     try:
         command = entry.load()
     except ImportError as error:

@@ -34,6 +34,7 @@ class _PluginCommandGroup(command_group.Group):
         point = own_packages.find(points, cmd_name, builtin=False) or own_packages.find(points, name, builtin=True)
         if point is None:
             return super().get_command(ctx, name)
+        own_packages.prepare_for(point.module)
         command: click.Command = point.load()
         return command
 
