@@ -106,6 +106,8 @@ class History:
                 self._blocks.append(_Block(state.revision, state.keys))
         while len(self._blocks) > 1 and self._is_over_limit(now):
             self._size_bytes -= self._blocks.pop(0).size_bytes
+            if self._last[0] < (first := self._blocks[0]).revision:  # it would keep overwritten values in memory
+                self._last = first.revision, first.before
 
     def prepend(self, earlier: "History") -> None:
         """Take over the changes of an earlier history, if that history ends exactly where this one begins."""

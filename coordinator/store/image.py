@@ -72,8 +72,11 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
     yield _ENCODER.encode(_SessionsChunk(tuple(state.sessions.pairs())))
 
 
-def decode(chunks: Iterable[bytes]) -> mvcc.State:
-    """Decode the store's state from snapshot chunks. Raises `DamagedError` if a chunk is invalid."""
+def decode(chunks: Iterable[bytes], known: mvcc.State | None = None) -> mvcc.State:
+    """Decode the store's state from snapshot chunks. Raises `DamagedError` if a chunk is invalid.
+
+    The result shares the items that are equal in the state `known`, so that they are in memory only once.
+    """
     head: _HeaderChunk | None = None
     items: list[port.KeyValue] = []
     leases: list[tuple[bytes, mvcc.Lease]] = []
@@ -84,7 +87,7 @@ def decode(chunks: Iterable[bytes]) -> mvcc.State:
                 case _HeaderChunk() as head:
                     pass
                 case _KeysChunk(more):
-                    items.extend(more)
+                    items.extend(more if known is None else (_shared(item, known) for item in more))
                 case _LeasesChunk(granted):
                     leases.extend(granted)
                 case _SessionsChunk(opened):
@@ -95,6 +98,11 @@ def decode(chunks: Iterable[bytes]) -> mvcc.State:
         return _state(head, items, leases, sessions)
     except (msgspec.MsgspecError, ValueError) as error:
         raise errors.DamagedError(f"the snapshot cannot be decoded: {redaction.reason(error)}") from error
+
+
+def _shared(item: port.KeyValue, known: mvcc.State) -> port.KeyValue:
+    old = known.keys.get(item.key)
+    return old if old is not None and old == item else item
 
 
 def _state(

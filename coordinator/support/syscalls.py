@@ -15,7 +15,7 @@ _MFD_CLOEXEC = 1
 _AT_EMPTY_PATH = 0x1000
 _AT_FDCWD, _AT_RECURSIVE = -100, 0x8000
 _PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_PRIVATE, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x40000, 0x80000
 _MS_REC, _OPEN_TREE_CLONE, _MOUNT_ATTR_RDONLY = 0x4000, 0x1, 0x1
@@ -43,6 +43,8 @@ def set_malloc_thresholds(mapped_bytes: int) -> None:
     if hasattr(_LIBC, "mallopt"):
         _LIBC.mallopt(_M_MMAP_THRESHOLD, mapped_bytes)
         _LIBC.mallopt(_M_TRIM_THRESHOLD, 2 * mapped_bytes)
+        # With a heap for each thread, the event loop could not reuse the memory of values that a thread has loaded.
+        _LIBC.mallopt(_M_ARENA_MAX, 1)
 
 
 def release_free_memory() -> None:

@@ -177,6 +177,11 @@ def pass_on_problem(server):
     program_problems.clear(server.state)
 
 
+def give_back(server):
+    with safe_files.open_folder(server.state, server.state) as folder:
+        folder.give_from_root("data", USER.pw_uid, USER.pw_gid)
+
+
 def delete(server):
     clean.delete_removed_role_data(server.layout, "shop", frozenset(), sure=True)
     assert not server.state.exists()
@@ -200,6 +205,7 @@ OPERATIONS = {
     pass_on_problem: ("files", "files/.problems", "files/.problems/0"),
     check_command: ("data", "data/file"),
     plan_sandbox: ("data",),
+    give_back: ("data",),
     delete: (*FOLDERS, "data"),
     lambda server: leave_system.remove_path(server.layout.state): ("data",),
 }

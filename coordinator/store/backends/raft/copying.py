@@ -144,7 +144,7 @@ class CopyReceiver:
                 if data:
                     self._parts.append(data)
                     return
-                self.state = image.decode(self._parts)
+                self.state = image.decode(self._parts.pop(0) for _ in range(len(self._parts)))  # frees each part
                 self.position, self._begun, self._parts = (
                     CopyPosition(self._begun.members, self._begun.end),
                     None,

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import operator
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -43,11 +43,15 @@ from coordinator.support import disk_thread
 from tiercast import errors
 from tiercast.common import redaction
 
-SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
+SNAPSHOT_BYTES: Final = 32 * 1024 * 1024
+# The log is a second copy of its values in memory, so it may reach only this share of the state. What it overwrites
+# counts twice, because the history holds the former values too. A smaller share would cost more snapshots.
+LOG_SHARE: Final = 0.25
 SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup
 REPLAY_ENTRIES: Final = 1_000  # applied without a pause, which takes some tens of milliseconds
 KEEP_ENTRIES = 2_000  # entries retained for slow followers, so that they need no snapshot
-KEEP_BYTES: Final = 64 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
+KEEP_BYTES: Final = 8 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
+KEEP_FOR_COPY_BYTES: Final = 64 * 1024 * 1024  # a copy of the store starts again if the entries after it are gone
 # A leadership transfer takes two messages and two syncs. After this long, an election would be just as fast.
 RESIGN_S: Final = 0.5
 _DATA: Final = operator.attrgetter("data")
@@ -80,7 +84,7 @@ class Member:
         random: effects.Random,
         halt: Callable[[BaseException], None],
     ) -> None:
-        self.opened = opened
+        self.opened = msgspec.structs.replace(opened, state=mvcc.State())  # or its values would never be freed
         self.machine = machine.StateMachine(opened, clock)
         identity = opened.identity
         self.core = core.Core(
@@ -99,7 +103,7 @@ class Member:
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
-        self.compactor = compaction.Compactor(opened, self._disk)
+        self.compactor = compaction.Compactor(self.opened, self._disk, lambda: self.state)
         self.levels = level_raising.LevelUpgrader(self.machine, self.compactor, self._header_at, self._queue)
         self.alone = len(identity.members) == 1
         self._notes = commit_notes.CommitIndexSchedule(opened.committed, alone=self.alone)
@@ -113,9 +117,9 @@ class Member:
         """What the main loop waits for while it has nothing to do."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = 0.0
-        self._logged_bytes = 0
+        self._logged_bytes = _size_bytes(opened.raft_log.entries)
         self._snapshot: asyncio.Task[None] | None = None
-        self._snapshot_at = self.applied_index
+        self._snapshot_at, self._snapshot_size_bytes = self.applied_index, self.state.size_bytes
         self._chunks_to_send: deque[messages.SendChunk] = deque()
         self._chunks_to_save: deque[tuple[str, messages.InstallSnapshot]] = deque()
         self._links: Links | None = None
@@ -263,9 +267,11 @@ class Member:
         """Take a snapshot of the applied state and remove the journal files that the snapshot covers."""
         header = self.snapshot_header()
         self._snapshot_at, self._logged_bytes, self.machine.bulk_operations = header.end.index, 0, 0
+        self._snapshot_size_bytes = self.state.size_bytes
         await self.compactor.take_snapshot(header, self.state)
         end = header.end.index
-        compact_index = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, KEEP_BYTES)
+        keep_bytes = KEEP_FOR_COPY_BYTES if self.core.log.min_retained_entries else KEEP_BYTES
+        compact_index = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, keep_bytes)
         self.enqueue_input(messages.Snapshotted(max(compact_index, self.core.log.prev.index)))
 
     def record_level(self, other: str, level: int | None) -> None:
@@ -402,8 +408,7 @@ class Member:
                 persists.append(output)
                 if output.entries:
                     batch.last = output.entries[-1].position
-                    self._logged_bytes += sum(map(len, map(_DATA, output.entries)))
-                    self._logged_bytes += len(output.entries) * proposal_queue.ENTRY_BYTES
+                    self._logged_bytes += _size_bytes(output.entries)
             elif type(output) is messages.Send and output.early:
                 self.sender.send(output)
             else:
@@ -529,11 +534,11 @@ class Member:
     # Snapshots.
 
     def _consider_snapshot(self) -> None:
-        # The threshold is at least the size of the state. A growing state is thus written at most twice: once to the
-        # log and once to a snapshot.
-        threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
+        logged, size = self._logged_bytes, self.state.size_bytes
+        overwritten = logged - (size - self._snapshot_size_bytes)
+        is_large = logged >= SNAPSHOT_BYTES and logged + overwritten >= size * LOG_SHARE
         entries = self.applied_index - self._snapshot_at + self.machine.bulk_operations
-        if self._logged_bytes < threshold_bytes and entries < SNAPSHOT_ENTRIES:
+        if not is_large and entries < SNAPSHOT_ENTRIES:
             return
         if not self.compactor.is_busy:
             self._snapshot = self._loop.create_task(self._snapshot_quietly())
@@ -584,7 +589,7 @@ class Member:
         after.replace(end)
         await self.compactor.install(end, after.last)
         self.machine.replace(end, loaded.state)
-        self._snapshot_at = end.index
+        self._snapshot_at, self._snapshot_size_bytes = end.index, loaded.state.size_bytes
         self._perform(self.core.handle(messages.SnapshotInstalled(sender, end, terms), self._clock.monotonic()))
 
     # Closing.
@@ -622,6 +627,10 @@ class Member:
         self._confirmations.close()
         self.machine.replica.close()
         self.machine.notify_change()
+
+
+def _size_bytes(entries: Sequence[log.Entry]) -> int:
+    return sum(map(len, map(_DATA, entries))) + len(entries) * proposal_queue.ENTRY_BYTES
 
 
 def _noop() -> None:

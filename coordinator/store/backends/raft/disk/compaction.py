@@ -15,7 +15,7 @@ from typing import TypeVar
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import recovery, snapshot, transfer
-from coordinator.support import disk_thread
+from coordinator.support import disk_thread, syscalls
 
 T = TypeVar("T")
 
@@ -23,10 +23,15 @@ T = TypeVar("T")
 class Compactor:
     """Manages the snapshots and the journal in one member's directory."""
 
-    def __init__(self, opened: recovery.OpenedMember, disk: disk_thread.Worker) -> None:
+    def __init__(
+        self,
+        opened: recovery.OpenedMember,
+        disk: disk_thread.Worker,
+        current_state: Callable[[], mvcc.State | None] = lambda: None,
+    ) -> None:
         self._opened = opened
         self._disk = disk
-        self._incoming = transfer.SnapshotReceiver(opened.directory)
+        self._incoming = transfer.SnapshotReceiver(opened.directory, current_state)
         self._outgoing = transfer.SnapshotSender(opened.directory)
         self._lock = asyncio.Lock()
 
@@ -38,6 +43,7 @@ class Compactor:
         """Write a snapshot and remove the journal files that it covers. Raises `OSError` on failure."""
 
         def write() -> None:
+            syscalls.release_free_memory()  # freed log entries leave gaps of a quarter of the size of large values
             snapshot.write(self._opened.directory, header, snapshot.encode(header, state))
 
         async with self._lock:

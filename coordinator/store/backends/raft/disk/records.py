@@ -68,6 +68,11 @@ def encode_parts(record: Record, salt: int, base: int, more: bytes) -> tuple[byt
     return b"".join((_LEAD.pack(MAGIC, crc), checked)), more
 
 
+def total_bytes(head: bytes) -> int:
+    """Return the size that a record claims to have, given its first `HEAD_BYTES`."""
+    return HEAD_BYTES + (_CHECKED.unpack_from(head, _LEAD.size)[0] if len(head) == HEAD_BYTES else 0)
+
+
 def read(data: bytes, offset: int, salt: int) -> DecodedRecord | None:
     """Return the record at `offset`, or None if there is no valid record there."""
     result = _read(data, offset, salt)

@@ -83,14 +83,12 @@ def open_member(directory: files.Files, cluster: names.ClusterId, random: effect
             f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})",
             hint="use the directory that belongs to this cluster",
         )
+    if recovered.raft_log.prev.index > _newest_end(directory).index:
+        transfer.rename_received_snapshot(directory, recovered.raft_log.prev)
+    end = _newest_end(directory)
+    raft_log = log_after_snapshot(recovered, end)  # frees the entries that the snapshot covers before it is loaded
     loaded = load_snapshot(directory)
-    if recovered.raft_log.prev.index > (loaded.header.end.index if loaded else 0) and transfer.rename_received_snapshot(
-        directory, recovered.raft_log.prev
-    ):
-        loaded = load_snapshot(directory)
     transfer.remove_partial(directory)
-    end = loaded.header.end if loaded else log.NOTHING
-    raft_log = log_after_snapshot(recovered, end)
     raft_log.restore_term_starts(loaded.header.terms if loaded else ())
     snapshot.drop_before(directory, end.index)
     state = loaded.state if loaded else mvcc.State()
@@ -111,7 +109,12 @@ def load_snapshot(directory: files.Files) -> snapshot.LoadedSnapshot | None:
     corrupt.
     """
     name = snapshot.newest_name(directory)
-    return snapshot.decode(name, directory.read(name)) if name else None
+    return snapshot.load(directory, name) if name else None
+
+
+def _newest_end(directory: files.Files) -> log.Position:
+    name = snapshot.newest_name(directory)
+    return snapshot.read_end(directory, name) if name else log.NOTHING
 
 
 def log_after_snapshot(recovered: journal.JournalContent, end: log.Position) -> log.Log:

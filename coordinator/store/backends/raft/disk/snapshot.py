@@ -8,8 +8,11 @@ Invariants:
 - A file is either read completely, with every checksum and the overall digest verified, or rejected.
 """
 
+import collections
+import contextlib
 import hashlib
-from collections.abc import Iterable, Iterator
+import itertools
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -47,6 +50,8 @@ class LoadedSnapshot(msgspec.Struct, frozen=True):
     chunks: int
 
 
+_Read = Callable[[int, int], bytes]
+"""Reads at an offset, like `files.Reader.read`."""
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(Header)
 
@@ -72,9 +77,39 @@ def last_position(name: str, start: bytes) -> log.Position:
 
 def decode(name: str, data: bytes) -> LoadedSnapshot:
     """Decode a snapshot file. Raises `DamagedError` if a checksum or the digest is wrong."""
-    header, offset = _header(name, data)
-    chunks = list(_chunks(name, data, offset))
-    return LoadedSnapshot(header, image.decode(chunks), len(chunks))
+    return _decode(name, lambda offset, size_bytes: data[offset : offset + size_bytes], None)
+
+
+def load(directory: files.Files, name: str, known: mvcc.State | None = None) -> LoadedSnapshot:
+    """Like `decode`, but hold only one chunk of the file in memory. `image.decode` describes `known`."""
+    with contextlib.closing(directory.reader(name)) as reader:
+        return _decode(name, reader.read, known)
+
+
+def verify(directory: files.Files, name: str) -> None:
+    """Check the checksums and the digest of a file without building its state. Raises `DamagedError`."""
+    with contextlib.closing(directory.reader(name)) as reader:
+        collections.deque(_chunks(name, reader.read, _header(name, _record_at(reader.read, 0))[1]), maxlen=0)
+
+
+def read_end(directory: files.Files, name: str) -> log.Position:
+    """Like `last_position`, for a file in a directory."""
+    with contextlib.closing(directory.reader(name)) as reader:
+        return last_position(name, _record_at(reader.read, 0))
+
+
+def _decode(name: str, read: _Read, known: mvcc.State | None) -> LoadedSnapshot:
+    header, offset = _header(name, _record_at(read, 0))
+    counter = itertools.count()
+    # `image.decode` exhausts the chunks, so it returns only after the digest has been verified.
+    state = image.decode((chunk for chunk, _ in zip(_chunks(name, read, offset), counter, strict=False)), known)
+    return LoadedSnapshot(header, state, next(counter))
+
+
+def _record_at(read: _Read, offset: int) -> bytes:
+    """Return the bytes of one record, or nothing if its length, which may be damaged, leads beyond the file's end."""
+    size_bytes = records.total_bytes(read(offset, records.HEAD_BYTES))
+    return read(offset, size_bytes) if read(offset + size_bytes - 1, 1) else b""
 
 
 def save_for_downgrade(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
@@ -148,13 +183,13 @@ def _header(name: str, data: bytes) -> tuple[Header, int]:
     return header, parsed.end
 
 
-def _chunks(name: str, data: bytes, offset: int) -> Iterator[bytes]:
+def _chunks(name: str, read: _Read, offset: int) -> Iterator[bytes]:
     digest = hashlib.sha256()
     count = 0
-    while (parsed := records.read(data, offset, 0)) is not None:
-        record, offset = parsed
+    while (parsed := records.read(_record_at(read, offset), 0, 0)) is not None:
+        record, offset = parsed.record, offset + parsed.end
         if record.kind == records.END:
-            if (record.number, record.payload) != (count, digest.digest()) or offset != len(data):
+            if (record.number, record.payload) != (count, digest.digest()) or read(offset, 1):
                 raise _damage_error(name, "the content of the snapshot does not match the digest at its end")
             return
         count += 1

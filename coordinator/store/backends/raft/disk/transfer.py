@@ -10,8 +10,10 @@ Invariants:
 """
 
 import contextlib
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from coordinator.store import mvcc
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import files, journal, snapshot
 from tiercast import errors
@@ -78,8 +80,9 @@ class SnapshotSender:
 class SnapshotReceiver:
     """Collects the chunks of a snapshot from the leader in a file. Only one snapshot is received at a time."""
 
-    def __init__(self, directory: files.Files) -> None:
-        self._files = directory
+    def __init__(self, directory: files.Files, current_state: Callable[[], mvcc.State | None] = lambda: None) -> None:
+        """A received snapshot shares its unchanged items with the result of `current_state`."""
+        self._files, self._current_state = directory, current_state
         self._end: log.Position | None = None
         self._file: files.Appender | None = None
 
@@ -134,7 +137,7 @@ class SnapshotReceiver:
         file.sync()
         self.close()
         try:
-            loaded = snapshot.decode(_name(end), self._files.read(_name(end)))
+            loaded = snapshot.load(self._files, _name(end), self._current_state())
         except errors.DamagedError:
             return messages.InstallResponse(term, end, 0)
         return loaded if loaded.header.end == end else messages.InstallResponse(term, end, 0)
@@ -158,7 +161,7 @@ def rename_received_snapshot(directory: files.Files, end: log.Position) -> bool:
     name = _name(end)
     if name not in directory.names():
         return False
-    snapshot.decode(name, directory.read(name))
+    snapshot.verify(directory, name)
     directory.rename(name, snapshot.file_name(end.index))
     directory.sync_directory()
     return True

@@ -1,0 +1,101 @@
+"""A member keeps no needless copies of its values, and still rejects every damaged snapshot."""
+
+import sys
+import tracemalloc
+
+import pytest
+
+from coordinator.store import commands, history, image, mvcc
+from coordinator.store.backends.raft import log, member, messages
+from coordinator.store.backends.raft.disk import files, snapshot, transfer
+from tests.support import conditions, store_disk
+from tests.unit.coordinator.store.test_store_member import CLUSTER, Running
+from tiercast import errors
+from tiercast.common import limits
+
+HEADER = snapshot.Header(snapshot.FORMAT, CLUSTER, log.Position(7, 1), ("m",))
+NAME = snapshot.file_name(7)
+
+
+def put(key, value):
+    return commands.Txn(success=(commands.put(b"/%d" % key, value),))
+
+
+def with_values(values, state=None):
+    state = state or mvcc.State()
+    for key, value in enumerate(values):
+        state, _ = mvcc.apply(state, put(key, value))
+    return state
+
+
+async def commit(running, key, value):
+    proposal = await running.member.propose(commands.encode(put(key, value)))
+    await proposal.accepted
+    await proposal.result
+
+
+def test_loading_a_snapshot_needs_little_more_than_its_values(tmp_path):
+    directory, state = files.DiskFiles(tmp_path), with_values([bytes(100_000)] * 100)
+    snapshot.write(directory, HEADER, snapshot.encode(HEADER, state))
+    tracemalloc.start()
+    try:
+        loaded = snapshot.load(directory, NAME)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+        directory.close()
+    assert peak_bytes < 1.2 * state.size_bytes
+    assert list(image.encode(loaded.state)) == list(image.encode(state))
+    assert loaded.chunks == len(list(image.encode(state)))
+
+
+@pytest.mark.parametrize("read", [snapshot.load, snapshot.verify])
+def test_a_file_with_a_flipped_missing_or_added_byte_is_rejected(tmp_path, read):
+    whole, directory = b"".join(snapshot.encode(HEADER, with_values([b"a", b"b"]))), files.DiskFiles(tmp_path)
+    flipped = [whole[:at] + bytes([whole[at] ^ 128]) + whole[at + 1 :] for at in range(len(whole))]
+    for data in (*flipped, *(whole[:size] for size in range(len(whole))), whole + b"\0"):
+        (tmp_path / NAME).write_bytes(data)
+        with pytest.raises(errors.DamagedError):
+            read(directory, NAME)
+    (tmp_path / NAME).write_bytes(whole)
+    read(directory, NAME)
+    directory.close()
+
+
+def test_a_received_snapshot_shares_only_the_items_that_have_not_changed():
+    old = with_values([b"written again", b"same"])
+    new = with_values([b"written again"], old)
+    chunk = messages.InstallSnapshot(1, HEADER.end, 0, b"".join(snapshot.encode(HEADER, new)), True)
+    received = transfer.SnapshotReceiver(store_disk.FakeFiles(), lambda: old).save_chunk(1, chunk).state
+    assert list(received.keys.pairs()) == list(new.keys.pairs())
+    assert received.keys.get(b"/1") is old.keys.get(b"/1")
+
+
+@pytest.mark.anyio
+async def test_a_value_from_the_start_is_freed_when_it_has_left_the_history(monkeypatch):
+    monkeypatch.setattr(history, "BLOCK", 2)
+    monkeypatch.setattr(limits, "STORE_HISTORY_BYTES", 4 * history.EVENT_BYTES)
+    disk = store_disk.FakeFiles()
+    running = Running(disk)
+    await commit(running, 0, b"from the start")
+    await running.member.snapshot_now()
+    await running.member.close()
+    running = Running(disk)
+    value, unshared = running.member.state.keys.get(b"/0").value, bytes(10)
+    for _ in range(12):
+        await commit(running, 0, b"later")
+    assert sys.getrefcount(value) == sys.getrefcount(unshared)
+    await running.member.close()
+
+
+@pytest.mark.anyio
+async def test_the_journal_from_before_a_restart_counts_towards_the_next_snapshot(monkeypatch):
+    monkeypatch.setattr(member, "SNAPSHOT_BYTES", 10_000)
+    disk = store_disk.FakeFiles()
+    for key in range(2):
+        assert snapshot.newest_name(disk) is None
+        running = Running(disk)
+        await commit(running, key, bytes(6000))
+        if key:
+            await conditions.eventually(lambda: snapshot.newest_name(disk), "a snapshot")
+        await running.member.close()
