@@ -3,8 +3,7 @@
 Invariant: owned folders overlap neither each other nor the prefixes of the servers' keys.
 """
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
 
 import anyio.to_thread
 import msgspec
@@ -35,8 +34,7 @@ class Schema:
 
     def equals(self, other: "Schema") -> bool:
         """Return whether two valid schemas differ at most in their layout and in the order of names."""
-        written: list[Mapping[str, Any]] = [msgspec.json.decode(one.text) for one in (self, other)]
-        return len({msgspec.json.encode(one, order="sorted") for one in written}) == 1
+        return len({msgspec.json.encode(msgspec.json.decode(one.text), order="sorted") for one in (self, other)}) == 1
 
 
 class OwnedFolders:
@@ -72,12 +70,9 @@ class OwnedFolders:
         self._summarise()
 
     def reset(self, items: Iterable[port.KeyValue], revision: int) -> None:
-        before, self.schemas = self.schemas, {}
-        for item in items:
-            known = before.pop(prefix := keys.folder_of_schema(item.key), None)
-            is_same = known is not None and known.revision == item.mod_revision
-            self.schemas[prefix] = known if known and is_same else Schema(prefix, item.value, item.mod_revision)
-        if before:
+        found = (Schema(keys.folder_of_schema(item.key), item.value, item.mod_revision) for item in items)
+        self.schemas = {one.prefix: one for one in found}
+        if self.prefixes - self.schemas.keys():
             self.last_removal = revision
         self._summarise()
 

@@ -61,7 +61,7 @@ def stored_secrets(folder: checking.Folder, stored: Iterable[port.KeyValue]) -> 
             yield checking.Problem(
                 upward_keys.format_key(item.key),
                 "this stored key holds a `writeOnly` field; put its value into a secret or the program's environment, "
-                "and remove the key with `tiercast kv purge` first",
+                "and remove the key with `tiercast kv del KEY --purge` first",
             )
 
 

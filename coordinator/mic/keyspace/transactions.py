@@ -341,7 +341,7 @@ class Keyspace:
         await self.load_schemas()
         if puts and not by_server and (self.schemas.prefixes or self.owned.prefixes):
             await self._check_schemas(arguments)
-        if not self.usage.is_counted:
+        if not self.usage.is_counted:  # the prefixes of the history have changed during the check
             await self.usage.wait_until_counted()
         original = arguments
         arguments, growth = self._with_history(original, is_repeatable=bool(request))

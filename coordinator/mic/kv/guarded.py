@@ -3,8 +3,7 @@
 The other writes to that folder wait while it is read and checked. Writes to other keys continue.
 """
 
-import contextlib
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import anyio.lowlevel
@@ -87,7 +86,7 @@ async def commit(
         await _check_result(space, change, branches.success)
         store_key = keys.schema_of_folder(change.prefix)
         write = commands.put(store_key, change.schema.text) if change.schema else commands.delete(store_key)
-        if change.schema is not None:  # other folders may have reached the limit during the check
+        if change.schema is not None:  # only now, because other folders may have been added during the check
             space.owned.check_room(change.prefix, space.server_keys.templates)
         with space.usage.recording(change.prefix):
             return await commit_held(msgspec.structs.replace(branches, success=(*branches.success, write)), key)
@@ -122,14 +121,16 @@ def _check_rights(ctx: context.RequestContext, caller: context.Caller, change: C
         )
 
 
-async def _scan(store: port.Store, prefix: bytes) -> AsyncGenerator[port.KeyValue]:
+async def _read(store: port.Store, prefix: bytes, counts: Callable[[port.KeyValue], bool]) -> list[port.KeyValue]:
+    """Return the keys of a folder that count. If they exceed the limit for a check, the rest is not read."""
+    found: list[port.KeyValue] = []
     after, has_more = b"", True
-    while has_more:
+    while has_more and len(found) <= limits.KV_CHECKED_KEYS:
         page = await store.scan(prefix, limit=limits.KV_PAGE_KEYS, after=after)
-        for item in page.items:
-            yield item
+        found += filter(counts, page.items)
         after, has_more = page.items[-1].key if page.items else after, page.more
         await anyio.lowlevel.checkpoint()
+    return found
 
 
 async def _is_unchanged(space: transactions.Keyspace, prefix: bytes, guard: kv.FolderGuard) -> bool:
@@ -137,36 +138,26 @@ async def _is_unchanged(space: transactions.Keyspace, prefix: bytes, guard: kv.F
         return False
     if guard.lenient:
         return not await space.fence.has_guarded_write(prefix, guard.revision)
-    count, servers = 0, space.server_keys
-    async with contextlib.aclosing(_scan(space.store, prefix)) as items:
-        async for item in items:
-            if not item.lease and not servers.covers(item.key):
-                count += 1
-                if count > guard.count or item.mod_revision > guard.revision:
-                    return False
-    return count == guard.count
+    servers = space.server_keys
+    lasting = await _read(space.store, prefix, lambda item: not item.lease and not servers.covers(item.key))
+    return len(lasting) == guard.count and all(item.mod_revision <= guard.revision for item in lasting)
 
 
 async def read_folder(store: port.Store, prefix: bytes) -> list[port.KeyValue]:
     """Return a folder's keys without the queues of locks. Raises `TooLargeError` if they are too many to check."""
-    found: list[port.KeyValue] = []
-    async with contextlib.aclosing(_scan(store, prefix)) as items:
-        async for item in items:
-            if not key_names.is_named_after_lease(item.key.decode(errors="replace"), item.lease):
-                found.append(item)
-            if len(found) > limits.KV_CHECKED_KEYS:
-                raise errors.TooLargeError(
-                    f"{upward_keys.format_key(prefix)} has too many keys to check against a new schema (limit "
-                    f"{limits.KV_CHECKED_KEYS})",
-                    hint="give each subfolder a schema of its own",
-                )
+    found = await _read(
+        store, prefix, lambda item: not key_names.is_named_after_lease(item.key.decode(errors="replace"), item.lease)
+    )
+    if len(found) > limits.KV_CHECKED_KEYS:
+        raise errors.TooLargeError(
+            f"{upward_keys.format_key(prefix)} has too many keys for a new schema (limit {limits.KV_CHECKED_KEYS})",
+            hint="give each subfolder a schema of its own",
+        )
     return found
 
 
 async def _check_result(space: transactions.Keyspace, change: Change, success: Sequence[commands.Operation]) -> None:
     """Raise `UsageError` unless the puts, and all keys that a folder would have with a new schema, are valid."""
-    if change.schema is not None:
-        space.owned.check_room(change.prefix, space.server_keys.templates)
     puts = {one.key: one for one in success if isinstance(one, commands.Put)}
     folders = await schema_problems.covering(space.schemas, space.owned, puts, without=change.prefix)
     problems = await schema_problems.find(folders, ((one.key, one.value, one.lease) for one in puts.values()))

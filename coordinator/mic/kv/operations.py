@@ -318,7 +318,9 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
     await space.load_schemas()
     await counted.wait_until_counted()
     # The names of other teams' folders are not public, unlike the document.
-    owned = published_keys.intersection(space.owned.prefixes, access.rights.prefixes(writes=False))
+    owned = [
+        one.prefix for readable in access.rights.prefixes(writes=False) for one in space.owned.overlapping(readable)
+    ]
     recorded = published_keys.drop_nested_prefixes((*published_keys.history_prefixes(ctx.state.document), *owned))
     return kv_types.Usage(
         revision=counted.revision,

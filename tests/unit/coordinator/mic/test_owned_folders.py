@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from coordinator.config import model
-from coordinator.mic.keyspace import owned_folders
 from coordinator.mic.kv import history
 from coordinator.mic.state import keys
 from coordinator.runtime.store import etcd
@@ -298,7 +297,5 @@ async def test_a_domain_cannot_leave_a_schema_or_its_history_to_a_later_domain(w
 
 async def test_servers_cannot_get_a_prefix_in_an_owned_folder(world):
     await world.own({}, {})
-    active = world.served.ctx.state.document
-    await owned_folders.check_document(world.store, active, document(outbox=("sales/{server}/",)))
-    with pytest.raises(errors.RefusedError):
-        await owned_folders.check_document(world.store, active, document(outbox=("shop/{server}/",)))
+    assert (await world.apply(world.served, document(outbox=("shop/{server}/",))))[0] == "refused"
+    assert (await world.apply(world.served, document(outbox=("sales/{server}/",))))[0] == ""
