@@ -46,10 +46,8 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     """
     console, schema = session.current(), given.pop("schema")
     _check_arguments(console, source, prefix, schema, no_schema=no_schema)
-    folder, text = (
-        _to_folder(prefix),
-        None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode(),
-    )
+    folder = _to_folder(prefix)
+    text = None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode()
     change = kv.SchemaChange(prefix=folder, text=text) if text or no_schema else None
     layers = _read_layers(console, source, folder, text or "")
     if prune and layers.blank and len(source) > 1:
@@ -79,8 +77,6 @@ def _check_arguments(
         console.message(f"warning: {prefix} is taken as PREFIX, although it names a file")
     if schema is not None and no_schema:
         raise errors.UsageError("--schema and --no-schema cannot be used together")
-    if [*files, schema].count("-") > 1:
-        raise errors.UsageError("only one file can be read from standard input")
 
 
 def _read_layers(console: session.Session, files: Sequence[str], folder: str, schema: str) -> kv_file.Layers:
@@ -90,17 +86,15 @@ def _read_layers(console: session.Session, files: Sequence[str], folder: str, sc
     except findings.InvalidError as error:
         texts, error.texts = error.texts, {}
         with contextlib.suppress(errors.TiercastError):
-            if not any(
-                "writeOnly" in text for text in (schema, *(one.text for one in kv_schemas.read(console, folder).stored))
-            ):
-                error.texts = texts
+            schemas = schema, *(one.text for one in kv_schemas.read(console, folder).stored)
+            error.texts = {} if any("writeOnly" in text for text in schemas) else texts
         raise
 
 
 def _plan(
     console: session.Session, folder: str, layers: kv_file.Layers, change: kv.SchemaChange | None, *, prune: bool
 ) -> kv_changes.Plan:
-    usage, stored = kv_requests.read_usage(console), kv_changes.read_keys(console, folder)
+    stored, usage = kv_changes.read_keys(console, folder), kv_requests.read_usage(console)
     plan = kv_changes.Plan(folder, _read_schemas(console, folder, change, usage))
     wanted = kv_file.to_keys(layers, folder, plan.schemas.resulting.stored)
     if prune and not wanted.texts:
@@ -113,15 +107,14 @@ def _plan(
     _check_names(folder, desired, usage)
     changes = (kv_changes.Change(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
-    others = _without_transient(
-        {key: item for key, item in stored.items.items() if key not in desired}, usage, plan.notes
-    )
+    others = {key: item for key, item in stored.items.items() if key not in desired}
+    others = _without_transient(others, usage, plan.notes)
     folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
     unlisted = [key for key, item in others.items() if not _is_placeholder(key, item, folders)]
     if prune:
         plan.changes += [kv_changes.Change(key, others[key], None) for key in unlisted]
     else:
-        plan.note(unlisted, "the file lacks {}, which only --prune would delete")
+        plan.notes += kv_changes.describe_keys(unlisted, "the file lacks {}, which only --prune would delete")
     has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
     if prune or has_schema or plan.schemas.change:
         kv_changes.check_and_guard(console, plan, usage, stored)
@@ -136,10 +129,7 @@ def _read_schemas(
         return schemas
     if change.text is not None and not (schemas.is_supported and usage.guarded_keys):
         raise errors.RefusedError("the system runs an older version without owned folders", hint=api_client.OLDER)
-    if (owner := schemas.find_owner(folder)) is not None and owner.prefix != folder:
-        name = kv_changes.format_key(owner.prefix.encode())
-        raise errors.RefusedError(f"the folder is part of the owned folder {name}", hint=f"change the schema of {name}")
-    if change.text is None and owner is None:
+    if change.text is None and schemas.own_text(folder) is None:
         console.message("warning: --no-schema removes nothing, because the folder has no schema of its own")
     return schemas.with_change(change)
 
@@ -150,8 +140,6 @@ def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_ch
         return {}
     client = console.client()
     recent = client.call(key_requests.get("history", {"key": folder, "prefix": True})).as_(kv.History)
-    if not recent.entries:
-        return {}
     newest = {key_requests.key_bytes(one): one for one in reversed(recent.entries) if one.type != "schema"}
     own, authors = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name, dict[bytes, str]()
     for change in changes:

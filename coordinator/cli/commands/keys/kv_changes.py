@@ -89,9 +89,6 @@ class Plan:
     def old_schema(self) -> str | None:
         return self.schemas.own_text(self.schemas.change.prefix) if self.schemas.change else None
 
-    def note(self, keys: Sequence[bytes], text: str) -> None:
-        self.notes += describe_keys(keys, text)
-
 
 @dataclasses.dataclass(frozen=True)
 class Review:
@@ -157,12 +154,8 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
                 raise
             name = format_key(owner.prefix.encode())
             plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
-    result: dict[bytes, bytes | None] = {
-        key: item.data
-        for key, item in stored.items.items()
-        if not key_names.is_named_after_lease(item.name, item.lease)
-    }
-    result |= {change.key: change.new for change in plan.changes}
+    kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
+    result = {key: stored.items[key].data for key in kept} | {change.key: change.new for change in plan.changes}
     kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result)
     if usage.guarded_keys and plan.schemas.is_supported:
         matcher = match_server_keys(usage)
@@ -170,7 +163,7 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
         is_large = len(stored.items) > usage.guarded_keys
         plan.guard = kv.FolderGuard(prefix=stored.prefix, revision=revision, count=count, lenient=is_large)
     elif not plan.is_empty:
-        plan.notes.append("warning: the system runs an older version, so a simultaneous apply could mix with this one")
+        plan.notes.append("warning: this older system hides no values, and simultaneous applies can mix")
 
 
 def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
@@ -281,9 +274,9 @@ def _format_plan(plan: Plan) -> str:
         added, removed = checking.changed_fields(
             *(None if text is None else checking.parse_schema(text) for text in (plan.old_schema, change.text))
         )
-        names = [*(f"+{name}" for name in added), *(f"-{name}" for name in removed)]
-        fields = (f"    {name[0]} {text_rendering.escape_invisible(name[1:])}" for name in names)
-        lines[:0] = (f"{_SIGNS[action]} schema of {format_key(change.prefix.encode())}", *fields)
+        fields = [*(f"    + {name}" for name in added), *(f"    - {name}" for name in removed)]
+        head = f"{_SIGNS[action]} schema of {format_key(change.prefix.encode())}"
+        lines[:0] = (head, *map(text_rendering.escape_invisible, fields))
         summary += f", and the schema to {action}"
     return "no changes" if plan.is_empty else "\n".join((*lines, summary))
 
@@ -326,11 +319,7 @@ def _colourise(line: str) -> str:
 
 
 def _plan_to_json(plan: Plan) -> dict[str, Any]:
-    changes = [
-        _to_json(change) | ({"changed_by": author} if (author := plan.authors.get(change.key)) else {})
-        for change in sorted(plan.changes)
-    ]
-    result: dict[str, Any] = {"changes": changes, "revision": None}
+    result: dict[str, Any] = {"changes": [_to_json(change) for change in sorted(plan.changes)], "revision": None}
     if (change := plan.schemas.change) is not None:
         old, new = (text and msgspec.json.decode(text) for text in (plan.old_schema, change.text))
         action = _schema_action(plan.old_schema, change.text)

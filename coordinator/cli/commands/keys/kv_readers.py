@@ -32,9 +32,8 @@ def list_readers(prefix: str, form: str) -> int:
     server's local copy are not listed.
     """
     console = session.current()
-    answer = console.client().call(
-        key_requests.get("readers", {"prefix": key_names.absolute(prefix).rstrip("/") + "/"})
-    )
+    folder = key_names.absolute(prefix).removesuffix("/") + "/"
+    answer = console.client().call(key_requests.get("readers", {"prefix": folder}))
     state = answer.as_(readers.Readers)
     if printing.print_structured(console, form, answer.body):
         return exits.Exit.OK

@@ -70,7 +70,9 @@ def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix:
         kv_changes.check_and_guard(console, plan, usage, stored)
     else:
         kv_checks.check_each(console, usage, {one.key: one.new for one in plan.changes if one.new is not None})
-    plan.note(skipped, "warning: not reverting {} with a TTL or a lease, or written by a server")
+    plan.notes += kv_changes.describe_keys(
+        skipped, "warning: not reverting {} with a TTL or a lease, or written by a server"
+    )
     plan.notes += _describe_past(past, target)
     return plan
 

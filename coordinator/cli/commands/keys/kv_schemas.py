@@ -9,9 +9,9 @@ import msgspec
 
 from coordinator.cli import session
 from tiercast import errors
-from tiercast.api import kv, unsupported
+from tiercast.api import kv
 from tiercast.common import key_names
-from tiercast.connection import key_requests
+from tiercast.connection import api_client, key_requests
 
 HIDDEN: Final = "(hidden)"
 
@@ -73,7 +73,7 @@ def read(console: session.Session, key: str) -> Schemas:
     try:
         answer = console.client().call(key_requests.get("schemas", {"key": max(key, key_names.ROOT, key=len)}))
     except errors.TiercastError as error:
-        if unsupported.parse_error_detail(error.message) is None:
+        if api_client.code_of(error) != errors.NotFoundError.code:  # an older web role or coordinator
             raise
         return Schemas(is_supported=False)
     return Schemas(answer.as_(kv.FolderSchemas).schemas)

@@ -122,6 +122,8 @@ async def test_a_subfolder_is_checked_with_the_rest_of_its_owned_folder(world):
     schema = {"properties": {"db": {"properties": {"port": {}}}, "socket": {}}, "not": {"required": ["db", "socket"]}}
     await world.write("socket: a", schema=schema)
     assert (await world.kv_apply("port: 1", "--yes", prefix="shop/db/")).exit == 3
+    nested = await world.kv_apply("port: 1", "--dry-run", prefix="shop/db/", schema={})
+    assert (bool(nested.exit), "overlap" in nested.stderr) == (True, True), nested
 
 
 async def test_a_folder_larger_than_a_transaction_gets_its_first_schema(world):
@@ -245,10 +247,11 @@ def test_wait_succeeds_only_with_a_complete_count(cli, states, waiting, code):
     assert cli.run("kv", "apply", "-", "app/", "--yes", "--wait", stdin=b"a: 1").exit == code
 
 
-def test_an_older_system_gets_no_guard_and_no_schema(cli, tmp_path):
-    cli.system.answers |= {V.KV_SCHEMAS: base.Problem("not_found", "no such verb"), V.KV_TXN: kv.Done(revision=50)}
+@pytest.mark.parametrize("detail", ["no such verb", "there is nothing at /api/admin/v1/kv/schemas"])
+def test_an_older_system_gets_no_guard_and_no_schema(cli, tmp_path, detail):
+    cli.system.answers |= {V.KV_SCHEMAS: base.Problem("not_found", detail), V.KV_TXN: kv.Done(revision=50)}
     done = cli.run("kv", "apply", "-", "app/", "--yes", "--prune", stdin=b"a: 1")
-    assert (done.exit, "older version" in done.stderr, cli.system.request(V.KV_TXN).folder) == (0, True, msgspec.UNSET)
+    assert (done.exit, "older system" in done.stderr, cli.system.request(V.KV_TXN).folder) == (0, True, msgspec.UNSET)
     (schema := tmp_path / "schema.json").write_text("{}")
     assert cli.run("kv", "apply", "-", "app/", "--yes", "--schema", str(schema), stdin=b"a: 1").exit == 4
 
