@@ -6,11 +6,12 @@ import dataclasses
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 _Path = Sequence[str | int]
+_ALIASES: Final = "x-aliases"  # for each field with several names, those that no other field reads, the preferred first
 
 
 def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is optional
@@ -19,20 +20,32 @@ def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is
     class WithAliases(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
         def _named_required_fields_schema(self, fields: Sequence[tuple[str, bool, Any]]) -> dict[str, Any]:
             config, properties, required = self._config.config_dict, dict[str, list[Any]](), []
+            aliases = []
             for name, is_required, field in fields:
                 found = super()._named_required_fields_schema([(name, False, field)])["properties"]
                 paths = _accepted_paths(name, field.get("validation_alias"), config)
                 for first, *rest in paths:
                     properties.setdefault(str(first), []).append(_enclose(rest, next(iter(found.values()), {})))
+                aliases.append([path[0] for path in paths if len(path) == 1])
                 required += [paths[0][0]] if is_required and len(paths) == 1 else []
             merged = {name: parts[0] if len(parts) == 1 else {"allOf": parts} for name, parts in properties.items()}
             schema = {"type": "object", "properties": merged, "required": required}
+            schema[_ALIASES] = [
+                [name for name in names if len(properties[str(name)]) == 1] for names in aliases if len(names) > 1
+            ]
             if config.get("case_sensitive") is False:  # the default of `BaseSettings`
                 schema["patternProperties"] = {f"(?i)^{re.escape(name)}$": part for name, part in merged.items()}
             return schema
 
     schema: dict[str, Any] = adapter.json_schema(schema_generator=WithAliases)
     return schema
+
+
+def spare_aliases(parts: Sequence[Mapping[str, Any]], values: Mapping[str, object]) -> list[str]:
+    """Return the names that a model does not read, because the values have a preferred name for the same field."""
+    models = [part for part in parts if _ALIASES in part]
+    groups = models[0][_ALIASES] if len(models) == 1 else ()
+    return [spare for names in groups for spare in [name for name in names if name in values][1:]]
 
 
 def _accepted_paths(name: str, alias: Any, config: Mapping[str, Any]) -> list[_Path]:  # noqa: ANN401 a name, a path or several paths

@@ -8,7 +8,7 @@ import dataclasses
 import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -16,7 +16,6 @@ from tiercast import errors, settings_fields
 from tiercast.common import key_shapes, key_tree, redaction, wording
 
 _M = TypeVar("_M")
-_M_co = TypeVar("_M_co", covariant=True)
 _UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
 _CONSTRAINTS: Final = frozenset(
     {"gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "expected"}
@@ -40,16 +39,6 @@ class InvalidSettingsError(errors.TiercastError):
         """The reason for the coordinator. If the settings have secrets, it has only fields and kinds of error."""
 
 
-class Converter(Protocol[_M_co]):
-    """Gives a folder's keys their meaning. The names are relative to the folder."""
-
-    def uses(self, name: str) -> bool:
-        """Return whether a key has any effect."""
-
-    def convert(self, texts: Mapping[str, str]) -> _M_co:
-        """Return the settings, or raise an exception that says why the keys are invalid."""
-
-
 class _Fault(NamedTuple):
     place: str
     message: str
@@ -58,7 +47,7 @@ class _Fault(NamedTuple):
 
 
 class Model(Generic[_M]):
-    """The `Converter` for a class of the program."""
+    """The `live_settings.Converter` for a class of the program. The names of keys are relative to the folder."""
 
     def __init__(self, model: type[_M], *, ignore_unknown: bool = False, has_secrets: bool = False) -> None:
         """`has_secrets` says that some of the texts are secrets. Raises `UsageError` for an unsupported class."""
@@ -70,7 +59,7 @@ class Model(Generic[_M]):
                 self._adapter = sys.modules["pydantic"].TypeAdapter(model)
                 self._schema = settings_fields.pydantic_schema(self._adapter)
             else:
-                self._schema = msgspec.json.schema(model, schema_hook=lambda _kind: {"type": "string"})
+                self._schema = msgspec.json.schema(model, schema_hook=_describe)
         except (TypeError, NameError, RuntimeError) as error:
             raise errors.UsageError(
                 f"the model {model.__name__} has no JSON Schema: {redaction.reason(error)}"
@@ -199,6 +188,8 @@ def _find_unknown(value: object, shape: key_shapes.Shape, above: str = "", *, re
             found += _find_unknown(item, shape.item(index), f"{above}{index}/", remove=remove)
     elif shape.parts and isinstance(value, dict):
         shape = shape.narrow(value)
+        for spare in settings_fields.spare_aliases(shape.parts, value) if remove else ():
+            del value[spare]  # a strict model would take it for an unknown name
         for name in list(value):
             if shape.allows(name):
                 found += _find_unknown(value[name], shape.child(name), f"{above}{name}/", remove=remove)
@@ -231,6 +222,11 @@ def _check_kind(model: object, *, is_pydantic: bool) -> None:
         return
     kind = model.__name__ if isinstance(model, type) else f"an instance of {type(model).__name__}"
     raise errors.UsageError(f"the model must be a dataclass, a msgspec struct or a pydantic model, not {kind}")
+
+
+def _describe(kind: type) -> dict[str, Any]:
+    """Return the schema of a type that msgspec does not know, such as pydantic's `SecretStr`."""
+    return {"type": "string", "writeOnly": hasattr(kind, "get_secret_value")}
 
 
 def _construct(kind: type, value: object) -> object:

@@ -27,6 +27,9 @@ _CACHED: Final = 4096  # kinds of keys for each schema
 _ANY_NAME: Final = "/"  # stands for all names that a schema does not mention
 _NUMBER: Final = frozenset({"number"})
 
+_Readings = tuple[frozenset[str], ...]
+"""The types that each alternative of a union gives a key. Which alternative applies depends on other keys."""
+
 
 class Problem(NamedTuple):
     key: str
@@ -39,12 +42,10 @@ class Problem(NamedTuple):
 class _Rules:
     """The rules for the value of one key."""
 
-    def __init__(
-        self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, *, may_be_text: bool = False
-    ) -> None:
-        """`shape` is given in an owned folder. `may_be_text` says that one alternative of the folder wants a string."""
+    def __init__(self, schema: key_tree.Schema, shape: key_shapes.Shape | None, readings: _Readings) -> None:
+        """`shape` is given if a value must be searched for the rules of an owned folder."""
         self.schema, self.weight = schema, preparation.weight(schema)
-        self._shape, self._may_be_text = shape, may_be_text
+        self._shape, self._readings = shape, readings
         self.types, self.choices = key_tree.named_types(schema, schema)
         self.weight += _JSON_WEIGHT if self.types & {"array", "object"} else 0
         self.weight += _OWNED_WEIGHT if shape else 0
@@ -67,8 +68,10 @@ class _Rules:
             value = key_tree.decode_as(text, _NUMBER, self.choices)  # `-1.10` stays text, but a minimum applies to it
         if self._shape and (found := owned_rules.value_problem(self._shape, value)):
             return found
-        is_valid = self._validator.is_valid(value) or (self._may_be_text and self._validator.is_valid(text))
-        return "" if is_valid else self._explain(value, text)
+        others = (key_tree.decode_as(text, types, self.choices) for types in self._readings)
+        return (
+            "" if any(map(self._validator.is_valid, itertools.chain([value], others))) else self._explain(value, text)
+        )
 
     def accepts_text(self, text: str) -> bool:
         return self._validator.is_valid(text)
@@ -113,12 +116,12 @@ class Folder:
         self._rules_for_key = functools.lru_cache(_CACHED)(self._find_rules_for_key)
 
     def _compile(
-        self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, *, may_be_text: bool = False
+        self, schema: key_tree.Schema, shape: key_shapes.Shape | None = None, readings: _Readings = ()
     ) -> _Rules:
-        if (rules := self._compiled.get(kind := (repr(schema), shape, may_be_text))) is None:
+        if (rules := self._compiled.get(kind := (repr(schema), shape, readings))) is None:
             if len(self._compiled) >= _CACHED:
                 self._compiled.clear()
-            rules = self._compiled[kind] = _Rules(schema, shape, may_be_text=may_be_text)
+            rules = self._compiled[kind] = _Rules(schema, shape, readings)
         return rules
 
     def _subschema(self, path: tuple[str, ...]) -> key_tree.Schema:
@@ -131,10 +134,11 @@ class Folder:
         schema, declared = self._subschema(path), self._prepared_shape.at(path).schemas
         if self.owned and schema is True and declared and True not in declared:
             schema = {"anyOf": declared}  # in a closed union, only the alternatives that declare the name allow it
-        may_be_text = len(declared) > 1 and any(key_tree.named_types(one, one)[0] == {"string"} for one in declared)
+        named = {frozenset(key_tree.named_types(one, one)[0] - {"array", "object"}) for one in declared}
+        readings = tuple(filter(None, named)) if len(named) > 1 else ()
         shape = self.shape.at(path)
         is_searched = self.owned and shape.types & {"array", "object"} and not shape.is_free_form
-        return self._compile(schema, shape if is_searched else None, may_be_text=may_be_text)
+        return self._compile(schema, shape if is_searched else None, readings)
 
     def _find_rules_for_key(self, key: bytes) -> _Rules | str:
         """Return the rules for a key's value, or the problem of its name."""

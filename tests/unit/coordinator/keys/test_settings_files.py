@@ -200,6 +200,14 @@ def test_a_union_is_read_by_the_alternative_that_its_tag_selects(owned):
     assert folders.problems(schema, {"link/kind": "serial", "link/port": "80"}, owned=owned) == []
 
 
+def test_a_number_stays_a_number_if_another_alternative_wants_a_text():
+    schema = {
+        "anyOf": [of(kind={"const": "a"}, x={"type": "number"}), of(kind={"const": "b"}, x=STRING | {"format": "date"})]
+    }
+    assert folders.problems(schema, {"kind": "a", "x": "1.10"}) == []
+    assert folders.problems(schema, {"kind": "b", "x": "1.10"})
+
+
 def put(schema, name, text, *, owned=True):
     found = checking.Folder(b"/kv/", schema, owned=owned).problem(b"/kv/" + name.encode(), text.encode())
     return found.message if found else ""

@@ -95,6 +95,16 @@ def test_an_alias_may_lead_into_a_list_and_a_name_that_the_model_would_ignore_is
     assert not settings_models.Model(model).uses("all_hosts")
 
 
+@pytest.mark.parametrize("base", [pydantic.BaseModel, pydantic_settings.BaseSettings])
+def test_a_strict_model_reads_its_preferred_name_while_a_renamed_key_exists_twice(base):
+    model = with_field(pydantic.Field(validation_alias=CHOICES), base, extra="forbid")
+    assert folders.load(model, {"new": '["b"]', "old": '["a"]'}, ignore_unknown=True)[0].all_hosts == ["a"]
+
+
+def test_a_secret_text_in_a_dataclass_counts_as_write_only():
+    assert settings_models.Model(dataclasses.make_dataclass("M", [("password", pydantic.SecretStr)])).has_secrets
+
+
 class Database(pydantic.BaseModel):
     host: str = "localhost"
     password: pydantic.SecretStr
