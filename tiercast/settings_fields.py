@@ -5,7 +5,7 @@ Uses pydantic only if the program has imported it.
 import dataclasses
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -20,7 +20,7 @@ def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is
     class WithAliases(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
         def _named_required_fields_schema(self, fields: Sequence[tuple[str, bool, Any]]) -> dict[str, Any]:
             config, properties, required = self._config.config_dict, dict[str, list[Any]](), []
-            aliases = []
+            aliases: list[list[Any]] = []
             for name, is_required, field in fields:
                 found = super()._named_required_fields_schema([(name, False, field)])["properties"]
                 paths = _accepted_paths(name, field.get("validation_alias"), config)
@@ -29,10 +29,8 @@ def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is
                 aliases.append([path[0] for path in paths if len(path) == 1])
                 required += [paths[0][0]] if is_required and len(paths) == 1 else []
             merged = {name: parts[0] if len(parts) == 1 else {"allOf": parts} for name, parts in properties.items()}
-            schema = {"type": "object", "properties": merged, "required": required}
-            schema[_ALIASES] = [
-                [name for name in names if len(properties[str(name)]) == 1] for names in aliases if len(names) > 1
-            ]
+            unshared = [[name for name in names if len(properties[name]) == 1] for names in aliases if len(names) > 1]
+            schema = {"type": "object", "properties": merged, "required": required, _ALIASES: unshared}
             if config.get("case_sensitive") is False:  # the default of `BaseSettings`
                 schema["patternProperties"] = {f"(?i)^{re.escape(name)}$": part for name, part in merged.items()}
             return schema
@@ -68,10 +66,10 @@ def _enclose(path: _Path, schema: object) -> object:
 
 def lost_defaults(settings: object, document: Mapping[str, Any], folder: str = "") -> Iterator[str]:
     """Yield the settings that the document does not give, but which differ from the default of the enclosing field."""
-    for attribute, names, make_default in _fields(settings):
+    for attribute, names, field in _fields(settings):
         if (name := next((one for one in names if isinstance(document.get(one), dict)), None)) is None:
             continue
-        value, given, default = getattr(settings, attribute, None), document[name], make_default()
+        value, given, default = getattr(settings, attribute, None), document[name], _default_of(field)
         if isinstance(default, Mapping) and isinstance(value, Mapping):
             yield from (f"{folder}{name}/{one}" for one in default if one not in value)
         elif type(default) is type(value):
@@ -82,25 +80,21 @@ def lost_defaults(settings: object, document: Mapping[str, Any], folder: str = "
         yield from lost_defaults(value, given, f"{folder}{name}/")
 
 
-def _fields(instance: object) -> Iterator[tuple[str, list[str], Callable[[], object]]]:
-    """Yield each field of a model's instance, with its names in a document and a function that returns its default."""
+def _fields(instance: object) -> Iterator[tuple[str, list[str], object]]:
+    """Yield each field of a model's instance, with its names in a document and the library's description."""
     kind = type(instance)
     if hasattr(kind, "__pydantic_fields__"):
         for name, info in kind.__pydantic_fields__.items():
             aliases = getattr(info.validation_alias, "choices", [info.validation_alias])
-            names = [one for one in (*aliases, name) if isinstance(one, str)]
-            yield name, names, _default_of(info)
+            yield name, [one for one in (*aliases, name) if isinstance(one, str)], info
     elif isinstance(instance, msgspec.Struct):
-        yield from ((one.name, [one.encode_name], _default_of(one)) for one in msgspec.structs.fields(instance))
+        yield from ((one.name, [one.encode_name], one) for one in msgspec.structs.fields(instance))
     elif dataclasses.is_dataclass(kind):
-        yield from ((one.name, [one.name], _default_of(one)) for one in dataclasses.fields(kind))
+        yield from ((one.name, [one.name], one) for one in dataclasses.fields(kind))
 
 
-def _default_of(field: Any) -> Callable[[], object]:  # noqa: ANN401 a field of any of the three libraries
-    def make() -> object:
-        try:
-            return field.default_factory() if callable(field.default_factory) else field.default
-        except Exception:  # noqa: BLE001 a factory may need arguments, or values that only the keys have
-            return None
-
-    return make
+def _default_of(field: Any) -> object:  # noqa: ANN401 a field of any of the three libraries
+    try:
+        return field.default_factory() if callable(field.default_factory) else field.default
+    except Exception:  # noqa: BLE001 a factory may need arguments, or values that only the keys have
+        return None

@@ -147,22 +147,17 @@ class Model(Generic[_M]):
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
         """Return the ways in which the result of `convert` may differ from what its texts were meant to say."""
-        document, untyped, null = next(self._readings(texts)), [], []
-        for name, text, shape in _find_texts(document, self._shape):
-            if (
-                name in texts
-                and not shape.is_secret
-                and (value := key_tree.decode_as(text, _JSON_TYPES, set())) is not text
-            ):
-                untyped += [name] if shape.is_untyped else []
-                null += [name] if value is None and shape.types == {"string"} else []
+        document = next(self._readings(texts))
+        stored = [one for one in _find_texts(document, self._shape) if one[0] in texts and not one[2].is_secret]
+        values = [(name, key_tree.decode_as(text, _JSON_TYPES, set()), shape) for name, text, shape in stored]
+        untyped = [name for name, value, shape in values if shape.is_untyped and not isinstance(value, str)]
+        null = [name for name, value, shape in values if value is None and shape.types == {"string"}]
+        lost = list(settings_fields.lost_defaults(settings, document))
         found = {
             "these keys arrive as text, because the model gives them no type": untyped,
             "these keys look like null, but arrive as text": null,
             "the model has no field for these names": _find_unknown(document, self._shape, remove=False),
-            "these settings lose their value from the default of a mapping, which the keys replace": list(
-                settings_fields.lost_defaults(settings, document)
-            ),
+            "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
         return [
             wording.escape_line_breaks(f"{what}: {wording.listing(names)}") for what, names in found.items() if names

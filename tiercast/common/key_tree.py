@@ -61,14 +61,20 @@ def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
     return document
 
 
-def decode_folder(keys: Mapping[str, str], root: Schema) -> dict[str, Any]:
+def matches_pattern(schema: Schema, name: str) -> bool:
+    try:
+        return not isinstance(schema, Mapping) or re.search(schema.get("pattern", ""), name) is not None
+    except re.error:  # a syntax that only the model's own library knows; that library checks the name
+        return True
+
+
+def decode_folder(keys: Mapping[str, str], root: Schema, accepts: Accepts = matches_pattern) -> dict[str, Any]:
     """Return the document of a folder's keys, with each text decoded by itself. If `key_shapes.decode` gives an invalid
     document, this one counts. They differ only within unions, where an alternative without a type for a name leaves
     its value as text.
     """
-    return nest(
-        {name: decode(text, subschema(root, name.split("/")), root) for name, text in drop_placeholders(keys).items()}
-    )
+    texts = drop_placeholders(keys).items()
+    return nest({name: decode(text, subschema(root, name.split("/"), accepts), root) for name, text in texts})
 
 
 def drop_placeholders(keys: Mapping[str, str]) -> dict[str, str]:
@@ -140,13 +146,6 @@ def named_types(schema: Schema, root: Schema, seen: tuple[str, ...] = ()) -> tup
         if not declared:
             types |= more_types
     return types or {implied for keyword, implied in _IMPLIED_TYPES.items() if keyword in schema}, choices
-
-
-def matches_pattern(schema: Schema, name: str) -> bool:
-    try:
-        return not isinstance(schema, Mapping) or re.search(schema.get("pattern", ""), name) is not None
-    except re.error:  # a syntax that only the model's own library knows; that library checks the name
-        return True
 
 
 def subschema(root: Schema, path: Iterable[str], accepts: Accepts = matches_pattern) -> Schema:

@@ -222,17 +222,10 @@ class Folder:
             yield Problem(shown, f"a value is nested too deeply (limit {key_tree.MAX_DEPTH} levels)")
             return
         found = rules.errors(document, items) if rules.schema is not False else []
-        for place, sentence in found if found and rules.errors(self._decode_each(prefix, texts), items) else ():
+        if found and not rules.errors(key_tree.decode_folder(texts, rules.schema, self._accepts_name), items):
+            return
+        for place, sentence in found:
             yield Problem(upward_keys.format_key(prefix + "".join(f"{part}/" for part in place).encode()), sentence)
-
-    def _decode_each(self, prefix: bytes, texts: Mapping[str, str]) -> dict[str, Any]:
-        """Return the document of `key_tree.decode_folder`, from the cached rules."""
-        decoded = {}
-        for name, text in texts.items():
-            own = self._rules_for_key(prefix + name.encode())
-            assert isinstance(own, _Rules)
-            decoded[name] = key_tree.decode_as(text, own.types, own.choices)
-        return key_tree.nest(decoded)
 
 
 def parse_schema(text: str) -> Mapping[str, Any]:

@@ -26,6 +26,7 @@ _BOOLEANS: Final = {
 }
 _OTHER_TYPES: Final = re.compile(r"[-+]?0[0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
 """A leading zero, a date, or a number in base 60."""
+_FIELD_TYPES: Final[Mapping[type, set[str]]] = {bool: {"boolean"}, int: {"integer", "number"}, float: {"number"}}
 _RESPELLINGS: Final = (
     ("duration", re.compile(r"(?:(-)|\+?)([0-9]+(?:\.[0-9]+)?)"), r"\1PT\2S"),
     ("duration", re.compile(r"\.[0-9]+"), r"PT0\g<0>S"),
@@ -117,9 +118,9 @@ class Conversion:
                 self._reject(below, f"invalid name {name!r}{where}", hint, at_key=True)
 
     def _entries(self, node: Node, place: Place) -> Iterator[tuple[str, Place]]:
-        if place.schema is not NO_SCHEMA:
-            self._check_default(node, place)
-        return self.children(place, {name: one.text for name, one in node.value.items()})
+        texts = {name: one.text for name, one in node.value.items()}
+        self._check_default(place, texts)
+        return self.children(place, texts)
 
     def add(self, node: Node, place: Place) -> None:
         shape, is_owned = place.schema
@@ -164,18 +165,13 @@ class Conversion:
         if not is_owned and "string" not in shape.types:
             return text  # the coordinator rejects what it cannot decode
         value = self._meaning(node, place)
-        is_respelled = not _is_same(shape.decode(text), value) and not (
-            _is_number(value) and _JSON_NUMBER.fullmatch(text)
-        )
-        if is_owned and is_respelled:
+        is_json_number = _is_number(value) and _JSON_NUMBER.fullmatch(text)  # a Decimal needs all of its digits
+        if is_owned and not is_json_number and not _is_same(shape.decode(text), value):
             text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
         arriving = shape.decode(text)
         if is_owned and arriving is None and value is not None and "string" in shape.types:
-            self._reject(
-                node,
-                f"{place.name} is optional, so a program would read this text as null",
-                "for null, remove the quotes",
-            )
+            hint = "for null, remove the quotes"
+            self._reject(node, f"{place.name} is optional, so a program would read this text as null", hint)
         elif value is None and arriving is not None:
             self._warn(_NULL, place)
         elif not _is_same(arriving, value) and shape.types > {"string"} and _formats(shape) != {"decimal"}:
@@ -190,35 +186,24 @@ class Conversion:
         if value is None:
             if place.schema.is_owned and not shape.is_untyped and "null" not in shape.types:
                 hint = 'give a value or remove the line; for a text, use quotes, as in ""'
-                self._reject(
-                    node, f"{place.name} is {'null' if text else 'blank'}, which its schema does not allow", hint
-                )
+                self._reject(node, f"{place.name} is {'null' if text else 'blank'}, but it is not optional", hint)
             return None
-        if _is_number(value) and not _JSON_NUMBER.fullmatch(text) and re.search("[nN]|[eE].?[0-9]{3}|[0-9]{19}", text):
-            value = text  # not finite, or beyond the reader's range
-            if shape.is_untyped:
-                self._warn(_UNCLEAR, place)
         if shape.is_untyped:
             if _is_unclear(node):
                 self._warn(_UNCLEAR, place)
             return text if _is_unclear(node) else value
-        if "string" in shape.types:
-            return self._text_or_other(node._replace(value=value), place)
-        return self._number_or_boolean(node._replace(value=value), place)
+        return self._text_or_other(node, place) if "string" in shape.types else self._number_or_boolean(node, place)
 
     def _number_or_boolean(self, node: Node, place: Place) -> object:
         """Return the value of a scalar for a field that accepts no text."""
         shape, value, text = place.schema.shape, node.value, node.text
-        if (
-            "boolean" in shape.types
-            and text in _BOOLEANS
-            and not (text.isdigit() and shape.types & {"integer", "number"})
-        ):
+        takes_numbers = shape.types & {"integer", "number"}
+        if "boolean" in shape.types and text in _BOOLEANS and not (text.isdigit() and takes_numbers):
             return _BOOLEANS[text]
-        if _OCTAL.fullmatch(text) and shape.types & {"integer", "number"}:
+        if _OCTAL.fullmatch(text) and takes_numbers:
             hint = "remove the leading zero, or begin an octal number with 0o"
             self._reject(node, f"{place.name} has a leading zero, so it could be decimal or octal", hint)
-        if isinstance(value, str):
+        if isinstance(value, str) or _is_out_of_range(node):
             return shape.decode(text.replace("_", "").removeprefix("+") if _GROUPED.fullmatch(text) else text)
         return value
 
@@ -226,14 +211,7 @@ class Conversion:
         """Return the value of a scalar for a field that accepts a text."""
         shape, text = place.schema.shape, node.text
         others = shape.types & {"integer", "number", "boolean"}
-        own = (
-            {"boolean"}
-            if isinstance(node.value, bool)
-            else {"number"}
-            if isinstance(node.value, float)
-            else {"integer", "number"}
-        )
-        if not isinstance(node.value, str) and others & own and not _is_unclear(node):
+        if others & _FIELD_TYPES.get(type(node.value), set()) and not _is_unclear(node):
             return node.value
         formats = _formats(shape)
         if others and formats != {"decimal"} and (_is_unclear(node) or not isinstance(node.value, str)):
@@ -244,16 +222,15 @@ class Conversion:
                 return match.expand(standard)
         return text
 
-    def _check_default(self, node: Node, place: Place) -> None:
+    def _check_default(self, place: Place, texts: Mapping[str, str]) -> None:
         """Warn if a mapping lacks a name for which its default has another value than the name's own default."""
-        shape = place.schema.shape
+        shape = place.schema.shape.narrow(texts)
         defaults = (part["default"] for part in shape.parts if isinstance(part.get("default"), dict))
-        narrowed = shape.narrow({name: one.text for name, one in node.value.items()})
-        for name, value in next(defaults, {}).items() if place.name else ():
-            child = narrowed.child(name)
-            is_kept = name in node.value or any(part.get("default", math.nan) == value for part in child.parts)
-            if not (is_kept or child.is_secret) and narrowed.allows(name):
-                self._warn(_DEFAULT, place.child(name, narrowed))
+        for name, value in next(defaults, {}).items():
+            child = shape.child(name)
+            is_kept = name in texts or any(part.get("default", math.nan) == value for part in child.parts)
+            if not (is_kept or child.is_secret) and shape.allows(name):
+                self._warn(_DEFAULT, place.child(name, shape))
 
     def _warn(self, form: str, place: Place) -> None:
         self._warned.setdefault(form, {})[place.name] = None
@@ -288,7 +265,13 @@ def _is_unclear(node: Node) -> bool:
     """Return whether the versions 1.1 and 1.2 of YAML disagree on a scalar."""
     text = node.mark.written
     is_word = text in _BOOLEANS and not text.isdigit()
-    return is_word or any(pattern.fullmatch(text) for pattern in (_GROUPED, _OTHER_TYPES))
+    return is_word or _is_out_of_range(node) or any(pattern.fullmatch(text) for pattern in (_GROUPED, _OTHER_TYPES))
+
+
+def _is_out_of_range(node: Node) -> bool:
+    """Return whether a number has no JSON spelling and no value, such as `.inf`. The reader then gives it as 0.0."""
+    is_zero = isinstance(node.value, float) and not node.value
+    return is_zero and not _JSON_NUMBER.fullmatch(node.text) and bool(node.text.strip("+-.0"))
 
 
 def _is_number(value: object) -> bool:

@@ -121,10 +121,9 @@ def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: I
         found = _convert(read([("", text)]), owned).texts
     except findings_output.InvalidError as error:
         raise key_tree.ShapeError(f"no file can hold these keys: {error.findings[0].message}") from None
-    if changed := [
-        name for name, value in keys.items() if found.get(name) not in {value, key_tree.YAML_WORDS.get(value, value)}
-    ]:
-        raise key_tree.ShapeError(f"no file can hold the key {changed[0]!r} unchanged")
+    for name, value in keys.items():
+        if found.get(name) not in {value, key_tree.YAML_WORDS.get(value, value)}:
+            raise key_tree.ShapeError(f"no file can hold the key {name!r} unchanged")
     return text
 
 
@@ -140,7 +139,7 @@ def _spell(
 
 
 def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
-    """Return whether a file with the single name `key` gives this text at a place, without a warning."""
+    """Return whether a file with the single name `key` gives this text at a place."""
     conversion = settings_keys.Conversion({})
     try:
         root = _read_one("", file)
@@ -148,12 +147,7 @@ def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
         return False
     if root.value.keys() == {"key"}:
         conversion.add(root.value["key"], place)
-    is_quiet = (
-        place.schema.shape.is_untyped
-        or isinstance(root.value.get("key", root).value, dict | list)
-        or not conversion.warnings
-    )
-    return conversion.texts == {place.name: text} and not conversion.errors and is_quiet
+    return conversion.texts == {place.name: text} and not conversion.errors
 
 
 def _is_null(text: str, place: settings_keys.Place) -> bool:

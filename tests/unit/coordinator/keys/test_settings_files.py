@@ -161,6 +161,7 @@ def test_a_value_that_would_change_its_meaning_is_rejected_only_in_an_owned_fold
         ("anything: false", True, "anything"),
         ("anything: {a: [1]}", True, "anything/a"),
         ("options: {debug: no}", True, "options/debug"),
+        ("options: {limit: .inf}", True, "options/limit"),
         ('either: "5"', True, "either"),
         ("pool: {size: 2}", True, "pool/idle"),
         ("pool: {size: 2}", False, "pool/idle"),
@@ -172,6 +173,12 @@ def test_a_value_that_would_change_its_meaning_is_rejected_only_in_an_owned_fold
 def test_a_lost_type_or_default_draws_a_warning(line, owned, name):
     (warning,) = folders.to_keys(SHOP, line, owned=owned).warnings
     assert f": {name}" in warning
+
+
+@pytest.mark.parametrize("number", [".inf", ".nan", "+1e999", "0x" + "f" * 30])
+def test_a_number_that_json_lacks_never_becomes_zero(number):
+    schema = of(a={"type": "number"}, b={"items": {"type": "number"}})
+    assert len(folders.problems(schema, folders.to_keys(schema, f"a: {number}\nb: [{number}]").texts)) == 2
 
 
 def test_a_file_for_a_parent_or_a_subfolder_follows_the_owned_folder():
