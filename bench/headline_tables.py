@@ -352,9 +352,9 @@ def _compare_over_lines(run: saved.Saved) -> list[Comparison]:
 
 def _compare_python_clients(run: saved.Saved) -> list[Comparison]:
     return [
-        _compare(f"{python_client.ROWS[row].title}, in Python", _client_time(run, python_client.OURS, 1, row), "etcd",
-                 _client_time(run, python_client.FASTEST, 1, row))
-        for row in ("put", "get", "watch", "lock")
+        _compare(f"{python_client.ROWS[row].title}, in Python", _client_time(run, python_client.OURS, 3, row), "etcd",
+                 _client_time(run, python_client.FASTEST, 3, row))
+        for row in ("put", "get", "watch", "free_lock", "lock")
     ]  # fmt: skip
 
 

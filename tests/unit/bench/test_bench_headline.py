@@ -98,9 +98,11 @@ def save_every_section(tmp_path):
         ("tiercast, 1 x 9", "branch_cpu_us_per_entry", 600),
     )
     save_chain(tmp_path, file="outbox-send", figures=sends)
-    clients = python_client.to_figures("get", 3, {"tiercast": 0.0005, "etcd3": 0.002}, 0.0)
-    for row in ("put", "get", "watch", "lock"):
-        clients += python_client.to_figures(row, 1, {"tiercast": 0.001, python_client.FASTEST: 0.002}, 0.0)
+    clients = python_client.to_figures(
+        "get", 3, {"tiercast": 0.0005, "etcd3": 0.002, python_client.FASTEST: 0.001}, 0.0
+    )
+    for row in ("put", "watch", "free_lock", "lock"):
+        clients += python_client.to_figures(row, 3, {"tiercast": 0.001, python_client.FASTEST: 0.002}, 0.0)
     in_etcd = python_client.to_figures("get", 3, {"tiercast": 0.004, "etcd3": 0.002}, 0.0)
     clients += [msgspec.structs.replace(one, case=f"{one.case}, store in etcd") for one in in_etcd]
     (tmp_path / "kv-python.jsonl").write_text("\n".join(map(measures.line, clients)))
@@ -127,7 +129,8 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| NATS | 518 ms | 1.50 |" in manual
     assert "| NATS, mutual TLS | 30 ms | 1.50 |" in manual
     assert "| At the branch | 600 µs | 400 µs | 1.50 |" in manual
-    assert "| Get | 3 | 0.50 ms | 2.00 ms | 0.25 | - | - |" in manual
+    assert "| Get | 3 | 0.50 ms | 2.00 ms | 0.25 | 1.00 ms | 0.50 |" in manual
+    assert "| Get, in Python | 0.50 ms | etcd: 1.00 ms | 0.50 |" in readme
     assert "| CPU time per put, one member, one client | 557 µs | - | - |" in manual
     assert "| CPU time per get, one member, 64 clients | 60 µs | 80 µs | 0.75 |" in manual
     assert "| Write outage of the default Python client, leader frozen | 2.4 s | 1.2 s | 2.00 |" in manual
