@@ -1,12 +1,24 @@
-"""The operator publishes keys, and a server renders them into a file."""
+"""The operator publishes keys, and a server renders them into a file or gives them to a program as its settings."""
 
+import contextlib
+import dataclasses
 import pathlib
 
+import tiercast
 from tests.simulation.chain import registry
 from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 
 KEY = "flags/sale"
+FOLDER = "flags/till/"
+CATCH_UP_S = 10.0
+
+
+@dataclasses.dataclass
+class Till:
+    price: int = 0
+    gross: int = 0
 
 
 @registry.action(weight=4, needs=lambda draw: draw.chain.keys)
@@ -41,6 +53,35 @@ def render_file(world, server):
         raise BrokenPromiseError(
             "P7", f"`kv render` exits with {result.status} and leaves {text!r} for the value {after!r}"
         )
+
+
+@registry.action(weight=2, needs=lambda draw: draw.chain.keys, server=registry.server)
+def follow_local_settings(world, server):
+    """A local program never has a mixture of two revisions or an invalid one, and gets what its server has stored."""
+    host, started, seen = world.servers[server], [], []
+    if not host.machine.is_on:
+        return
+
+    def program():
+        with contextlib.suppress(tiercast.TiercastError):
+            started.append(tiercast.Local(host.directory).settings(FOLDER, Till, on_change=seen.append))
+            seen.append(started[0].current)
+            KERNEL.sleep(None)
+
+    process = kernel.Process(host.machine, "till")
+    process.streams = standard_library.Streams()
+    KERNEL.start(process, program)
+    KERNEL.run(CATCH_UP_S, lambda: started or not process.is_alive)
+    for price, gross in (("free", 1), (world.number, world.number)):
+        file = pathlib.Path("till.yaml")
+        file.write_text(f"{{price: {price}, gross: {gross}}}", encoding="utf-8")
+        world.tiercast("kv", "apply", file, FOLDER, "--yes", "--wait", "--timeout", "10s")
+    is_stored = host.tiercast("kv", "get", "--local", f"{FOLDER}price").output.strip() == str(price)
+    has_followed = KERNEL.run(CATCH_UP_S, lambda: Till(price, price) in seen or not (is_stored and process.is_alive))
+    KERNEL.end(process, 0)
+    world.tell(f"the program has had {seen}")
+    if any(till.price != till.gross for till in seen) or not (has_followed or started[0].error):
+        raise BrokenPromiseError("keys", f"the server has the price {price}, but its program has had {seen}")
 
 
 def _without(world, value):
