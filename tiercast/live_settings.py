@@ -9,7 +9,6 @@ Invariants:
 """
 
 import contextlib
-import functools
 import inspect
 import logging
 import math
@@ -25,7 +24,7 @@ from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar
 import msgspec
 
 from tiercast import errors, settings_cache, settings_models, settings_reports, settings_sources, transport
-from tiercast.common import key_tree, limits, redaction, wording
+from tiercast.common import key_tree, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
 
 READ_S = 3.0  # the longest wait for the store if other valid settings are at hand
@@ -148,6 +147,19 @@ class Settings(closable.Closable, Generic[_M]):
         _started.add(self)
         self._start_thread()
 
+    def _resume_after_fork(self) -> None:
+        """Follow the keys in a child that may never read `current`, because it is idle or waits for its callback."""
+
+        def resume() -> None:
+            time.sleep(0.0 if self._on_change else WORKER_S)
+            if self._on_change or not _may_use_greenlets():
+                self._read_state()
+                while self._is_running and _may_use_greenlets():
+                    time.sleep(RETRY_S)
+
+        if self._is_running and (self._on_change or not _may_use_greenlets()):
+            threads.start_optional("settings", resume)
+
     def _read_state(self) -> _State[_M]:
         """Return the state. In a process without the thread, such as a new child, first bring the state up to date."""
         if self._is_running and not (process := self._process.get()).has_thread:
@@ -218,8 +230,8 @@ class Settings(closable.Closable, Generic[_M]):
     def _accept(self, folder: settings_sources.Folder) -> None:
         """Make a folder the current settings. Raises `InvalidSettingsError` if it is invalid."""
         old = self._state
+        is_same = old is not None and (old.folder.keys, old.folder.secrets) == (folder.keys, folder.secrets)
         try:
-            is_same = old is not None and (old.folder.keys, old.folder.secrets) == (folder.keys, folder.secrets)
             new = _State(old.settings if old and is_same else self._convert(folder), folder)
         except settings_models.InvalidSettingsError as error:
             self._rejection = settings_reports.Status(0, len(folder.keys), folder.revision, error.report)
@@ -232,12 +244,11 @@ class Settings(closable.Closable, Generic[_M]):
             self._warn_of_defaults(folder.texts, old.folder.texts if old and self._is_running else None)
         if self._cache is not None and (old is None or old.folder.keys != folder.keys):
             settings_cache.save(self._cache, settings_cache.Cached(self.prefix, folder.revision, folder.keys))
-        if self.error is not None and not folder.is_stale:
-            _LOG.info("the settings in %s are current again", self.prefix)
         if folder.is_stale:
-            age = f"over {limits.STALE_S:.0f} s"
-            stale = errors.UnreachableError(f"the coordinator has not confirmed this server's keys for {age}")
+            stale = errors.UnreachableError("the coordinator has not confirmed this server's keys for over a minute")
             self._log_error(stale, f"using the server's copy, which has revision {folder.revision}")
+        elif self.error is not None:
+            _LOG.info("the settings in %s are current again", self.prefix)
         self._rejection = None
         self._replace_state(new, clears_error=not folder.is_stale)
 
@@ -320,17 +331,16 @@ def _listed(names: list[str]) -> str:
     return wording.escape_line_breaks(wording.listing(names))
 
 
+def _may_use_greenlets() -> bool:
+    """A worker may switch to greenlets after its fork. They then run only while the thread that started them lives."""
+    return "gevent" in sys.modules or "eventlet" in sys.modules
+
+
 def _resume_in_child() -> None:
-    """Follow the keys in a forked child that may never read `current`, because it is idle or waits for its callback."""
-
-    def resume(settings: Settings[Any]) -> None:
-        time.sleep(0.0 if settings._on_change else WORKER_S)  # noqa: SLF001 a class of this module
-        settings._read_state()  # noqa: SLF001 as above
-
     caller = sys._getframe().f_back  # noqa: SLF001 nothing else shows that the child is about to become another program
     if caller is None or caller.f_globals.get("__name__") != "subprocess":
-        for settings in [one for one in _started if one._is_running]:  # noqa: SLF001 a class of this module
-            threads.start_optional("settings", functools.partial(resume, settings))
+        for settings in list(_started):
+            settings._resume_after_fork()  # noqa: SLF001 a class of this module
 
 
 if hasattr(os, "register_at_fork"):

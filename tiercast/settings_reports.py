@@ -10,7 +10,6 @@ import itertools
 import logging
 import os
 import pathlib
-import queue
 import socket
 import sys
 import threading
@@ -31,7 +30,7 @@ RETRY_S = 0.25  # at the beginning of an outage
 REFUSED_S = 25.0  # an old coordinator's successor must get a report before it considers its list complete
 SPACING_S = 0.05  # so that a busy folder does not use up the token's rate limit
 YIELD_S = 0.002  # for a thread that runs only while a request of uWSGI waits
-EXIT_S = 0.25  # how long an exiting process lets its last reports leave
+EXIT_S = 0.5  # how long an exiting process lets its last reports leave
 PROBLEM_S = 5.0  # after this time, a worker restores the problem that an exiting worker has removed
 STATE_VARIABLE = "TIERCAST_STATE"
 
@@ -59,7 +58,8 @@ class Reporter:
         self.client, self.is_closed = client, False
         self._prefix, self._program, self._send, self._get_status = prefix, program, send, get_status
         self._owner, self._unstarted = ownership.Owner(), threading.Lock()
-        self._wake: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._wake = threading.Lock()
+        """Released to wake the thread. Unlike an `Event`, it is safe in a signal handler."""
         self._must_repeat = self._keeps_rejection = False
         self._last_sent: Status | None = None
         self.thread: threading.Thread | None = None
@@ -92,11 +92,12 @@ class Reporter:
             _register(self)
 
     def _interrupt_wait(self) -> None:
-        if self._wake.empty():
-            self._wake.put(None)
+        with contextlib.suppress(RuntimeError):  # it is already released
+            self._wake.release()
 
     def _run(self) -> None:
         assert self._send is not None
+        self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
         reader, host, failures = os.urandom(12).hex(), _fit(socket.gethostname()), 0
         for number in itertools.count(1):
             is_last, self._must_repeat, status = self.is_closed, False, self._get_status()
@@ -123,9 +124,7 @@ class Reporter:
         """Wait until the next report is due. After a failed report, a change does not shorten the pause."""
         deadline = time.monotonic() + pause_s
         while not (self.is_closed or self._must_repeat) and delivered in {None, self._get_status()}:
-            try:
-                self._wake.get(timeout=max(0.0, deadline - time.monotonic()))
-            except queue.Empty:
+            if not self._wake.acquire(timeout=max(0.0, deadline - time.monotonic())):
                 return
 
 

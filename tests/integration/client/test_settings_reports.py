@@ -209,6 +209,28 @@ def test_each_worker_counts_once_and_none_remains_after_a_normal_exit(system, cl
     assert (process.returncode, listed(system, folder)) == (0, [])
 
 
+@pytest.mark.parametrize("on_change", ["None", "repr"])
+def test_a_worker_that_switches_to_greenlets_after_its_fork_follows_the_keys(client, folder, environment, on_change):
+    program = f"""
+        import dataclasses, gevent.monkey, os, sys, time, tiercast
+        from tests.support import conditions
+        tiercast.live_settings.WORKER_S = 0
+        @dataclasses.dataclass
+        class Pool:
+            size: int
+        client = tiercast.Client()
+        settings = client.settings("{folder}", Pool, on_change={on_change})
+        if os.fork():
+            sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+        gevent.monkey.patch_all()
+        for size in range(2, 5):
+            client.put("{folder}size", str(size))
+            conditions.until(lambda: settings.current.size == size)
+    """
+    client.put(f"{folder}size", "1")
+    subprocess.run([sys.executable, "-W", "ignore", "-c", textwrap.dedent(program)], env=environment, check=True)
+
+
 def test_the_master_of_uwsgi_is_not_counted(client, folder, monkeypatch):
     monkeypatch.setattr(settings_reports.threads, "is_in_uwsgi_master", lambda: True)
     with client.settings(folder, Pool) as settings:

@@ -3,8 +3,6 @@
 Invariant: whoever writes the keys can neither replace an inherited variable nor set one of `_RUNS_CODE`.
 """
 
-import contextlib
-import logging
 import math
 import os
 import pathlib
@@ -13,7 +11,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NoReturn
 
 import click
@@ -156,14 +154,15 @@ def exec_(
         raise errors.UsageError("--secrets cannot be used with --local, because secrets are not published", hint=hint)
     if not restart:
         source.send_report = None
-    program = pathlib.Path(words[0]).name
-    with _logging_to(console), _ProgramSettings(source, source, variables, cache, program) as settings:
+    settings = _ProgramSettings(source, source, variables, cache, pathlib.Path(words[0]).name)
+    with kv_programs.printing_client_log(console, "warning: "), settings:
         runtimes.run(settings.begin(runtimes.BLOCKING))
         if not restart:
             _replace_process(words, _environment(console, settings.current))
-        code = _run_until_change(console, words, settings, is_restart=False)
-        while code is None:
-            code = _run_until_change(console, words, settings, is_restart=True)
+        with kv_programs.ignoring_relayed_signals():
+            code = _run_until_change(console, words, settings, is_restart=False)
+            while code is None:
+                code = _run_until_change(console, words, settings, is_restart=True)
         return code
 
 
@@ -237,19 +236,3 @@ def _stop(command: user_command.UserCommand) -> int:
     except subprocess.TimeoutExpired:
         command.kill_and_wait()
     return kv_programs.exit_code(command.process.wait())
-
-
-@contextlib.contextmanager
-def _logging_to(console: session.Session) -> Iterator[None]:
-    """Print the warnings of the Python client as the command's own."""
-
-    class Handler(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            console.message(f"warning: {record.getMessage()}")
-
-    logger, handler = logging.getLogger("tiercast"), Handler(logging.WARNING)
-    logger.addHandler(handler)
-    try:
-        yield
-    finally:
-        logger.removeHandler(handler)
