@@ -69,7 +69,7 @@ class Reporter:
         if not threads.is_in_uwsgi_master():
             self._start_once()
         self._interrupt_wait()
-        if threads.are_paused_between_requests() and self._get_status() != self._last_sent:
+        if self.thread and threads.are_paused_between_requests() and self._get_status() != self._last_sent:
             time.sleep(YIELD_S)
 
     def repeat(self) -> None:

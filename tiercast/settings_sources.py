@@ -10,7 +10,6 @@ import os
 import pathlib
 import time
 from collections.abc import Callable, Generator, Iterable
-from typing import Protocol
 
 import msgspec
 
@@ -51,22 +50,7 @@ class Folder(msgspec.Struct, frozen=True):
 
 
 class OutageError(Exception):
-    """Ends `Source.follow` when its watch is interrupted. The next read finds the cause, if it lasts."""
-
-
-class Source(Protocol):
-    prefix: str
-    send_report: settings_reports.Send | None
-
-    @property
-    def place(self) -> str: ...
-
-    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Folder: ...
-
-    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets: ...
-
-    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:
-        """Yield the folder at once, and at least after each change. `runtime` must be blocking."""
+    """Ends `Store.follow` when its watch is interrupted. The next read finds the cause, if it lasts."""
 
 
 class Store:
@@ -97,6 +81,7 @@ class Store:
         return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
 
     def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:
+        """Yield the folder at once, and at least after each change. `runtime` must be blocking."""
         api, wait_s = self._get_api().on(runtime).once(), SECRETS_S if self.has_secrets else math.inf
         yield (folder := runtimes.run(self.read(runtime, retry=False)))
         watch = watches.Watch(self.prefix, folder.revision + 1, prefix=True, on_outage=_end_watch)
@@ -145,7 +130,7 @@ class Published:
         with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
             return await self._start_watch(runtime, watch)
 
-    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 the protocol's parameter
+    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 as in `Store`
         return Secrets()
 
     def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:  # noqa: ARG002 as above
@@ -179,6 +164,9 @@ class Published:
             await agent.read(runtime, self.place, self.prefix, prefix=True)  # raises if no part is available
             raise type(error)(f"only a part of the folder is available: {error.message}", hint=error.hint) from None
         return msgspec.json.decode(line, type=kv.LocalKeys).age_s > limits.STALE_S
+
+
+Source = Store | Published
 
 
 async def _has_changed(watch: agent.Exchange) -> bool:

@@ -109,8 +109,8 @@ from nodeagent.supervision import (
     server_time,
     spec,
 )
-from tiercast import live_settings
 from tiercast import operations as client_operations
+from tiercast import settings_cache
 from tiercast.api import (
     backups,
     base,
@@ -188,7 +188,7 @@ _MSGPACK: dict[str, Any] = {
     "entry in a key's history": key_history.Entry,
     "deletion in the history of keys": key_history.Deletion,
     "horizon of the history of keys": key_history.Horizon,
-    "cache of a program's settings": live_settings._Cache,
+    "cache of a program's settings": settings_cache.Cached,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,

@@ -155,7 +155,8 @@ def test_no_call_waits_for_a_report(client, folder, monkeypatch):
 
 
 def test_a_program_reports_to_a_new_leader_without_waiting_for_its_period(system, client, folder, monkeypatch):
-    monkeypatch.setattr(coordinator_readers, "_ACKED", readers.Acked(next_s=3600))
+    send_ack = settings_reports.send_ack
+    monkeypatch.setattr(settings_reports, "send_ack", lambda api, ack: 3600 + send_ack(api, ack))
     client.put(f"{folder}size", "1")
     client.settings(folder, Pool)
     await_states(system, folder, "current")
