@@ -7,8 +7,9 @@ deleted last, so that another coordinator can resume the cleanup after a crash.
 
 from coordinator.host import logs
 from coordinator.mic.members import prepare
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
-from coordinator.mic.state import keys
+from coordinator.mic.state import keys, membership
 from coordinator.store import commands
 
 CHECK_INTERVAL_S = 2.0
@@ -27,16 +28,25 @@ class _CleanupTimer:
     is_late = False
 
 
+class FormerMembers(list[str]):
+    """The names of the former members that are offline, and therefore keep a move open."""
+
+
 async def reconcile(ctx: context.RequestContext) -> float:
     """Clean up after a move of the store to other servers, and return the seconds until the next check.
 
-    If the move was committed, complete it. If the migration has ended without committing the move, cancel the move.
+    If the move was committed, complete it. If its change has ended without committing it, cancel the move.
     """
-    latest, wait = ctx.state.latest_rollout, ctx.component(_CleanupTimer)
-    if latest.summaries.migration is not None and latest.migration is None:
+    move, wait = await prepare.move_in_progress(ctx), ctx.component(_CleanupTimer)
+    if move is not None and not move.decided:
         await prepare.cancel_move(ctx)
     now = ctx.clock.monotonic()
-    waits = await advance_cleanup(ctx, late=wait.is_late)
+    waits = () if move is None else await advance_cleanup(ctx, late=wait.is_late)
+    former = move.former if move and wait.is_late else ()
+    servers = membership.by_name(ctx.state.content) if former else {}
+    ctx.component(FormerMembers)[:] = (
+        name for name, one in servers.items() if one.server_id in former and not backlogs.is_online(ctx, one.server_id)
+    )
     wait.since = (now if wait.since is None else wait.since) if waits else None
     wait.is_late = wait.since is not None and now - wait.since >= LATE_S
     return SOON_S if waits and not wait.is_late else CHECK_INTERVAL_S
@@ -63,7 +73,6 @@ async def advance_cleanup(ctx: context.RequestContext, *, late: bool = False) ->
         return waits
     deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in move.former]
     deletes += [commands.delete(keys.member(server)) for server in move.former if move.external]
-    async with ctx.write_lock:
-        await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.root.state))
+    await prepare.delete_move(ctx, move, deletes)
     _LOG.info("the store has moved", members=len(move.members), former=len(move.former))
     return ()

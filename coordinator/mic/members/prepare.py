@@ -16,6 +16,7 @@ import functools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import anyio
 import msgspec
 
 from coordinator import names
@@ -34,6 +35,7 @@ from tiercast import errors
 from tiercast.common import wording
 
 SILENT_S = 2.0  # the change waits for an existing member that the leader has not heard from for longer
+REPAIR_S = 60.0  # the copies for a repair are deleted if no request has asked for them for this long
 LAG = 1000  # entries; it takes them in a moment
 
 _LOG = logs.Log("mic")
@@ -48,6 +50,22 @@ class _CurrentMembers(msgspec.Struct, frozen=True):
     addresses: Mapping[names.ServerId, str]
     """The address of each member by server. Empty if a single-member store never had an address."""
     status: port.StoreStatus
+
+
+class _Preparation:
+    """Keeps a move from being prepared and cancelled at the same time."""
+
+    def __init__(self) -> None:
+        self.lock = anyio.Lock()
+        self.needed_until = 0.0
+
+
+class CopyNeededError(errors.BusyError):
+    """A repair has passed all checks, but the store must be copied to `wanted` before it can be committed."""
+
+    def __init__(self, wanted: Wanted) -> None:
+        super().__init__("the store has not been copied to its new members yet")
+        self.wanted = wanted
 
 
 async def move_in_progress(ctx: context.RequestContext) -> moves.StoreMove | None:
@@ -72,32 +90,63 @@ async def prepare(ctx: context.RequestContext, wanted: Wanted, caller: context.C
     if missing:
         return tuple(f"{name} is not enrolled" for name in missing)
     by_id = {live[name].server_id: address for name, address in wanted.items()}
-    present = await _current_members(ctx)
-    if _has_members(present, by_id):
-        return ()
-    move = await move_in_progress(ctx)
-    if move is not None and move.decided:
-        return ("the previous move of the store is not complete, because its former members still have keys and data",)
-    if move is None or not _move_matches_members(move, by_id):
-        move = await _begin_move(ctx, by_id, present, caller, abandoned=_servers_with_leftover_copy(move, present))
-    return await _pending_reasons(ctx, move, present)
+    async with ctx.component(_Preparation).lock:
+        present = await _current_members(ctx)
+        move = await move_in_progress(ctx)
+        if _has_members(present, by_id):  # the planner would keep seeing the members of a prepared move
+            return () if move is None or move.decided else await _discard_copies(ctx, move)
+        if move is not None and move.decided and (waits := _obstacles_to_superseding(ctx, move, by_id)):
+            return waits
+        if move is None or move.decided or not _move_matches_members(move, by_id):
+            move = await _begin_move(ctx, by_id, present, caller, earlier=move)
+        return await _pending_reasons(ctx, move, present)
+
+
+def _obstacles_to_superseding(
+    ctx: context.RequestContext, move: moves.StoreMove, wanted: Mapping[names.ServerId, str]
+) -> tuple[str, ...]:
+    """Describe why a committed move must end before the store can move to `wanted`. It need not wait for a server that
+    the next move drops, which may be lost.
+    """
+    kept = (one for one in move.new_members if wanted.get(one.server) == one.address and _is_lagging(ctx, move, one))
+    reasons = {one.server: "does not run its store member yet" for one in kept}
+    reasons |= {server: "has not deleted its earlier copy of the store" for server in move.former if server in wanted}
+    return tuple(f"{ctx.state.content.admissions[server].content.name} {text}" for server, text in reasons.items())
+
+
+async def prepare_for_repair(ctx: context.RequestContext, wanted: Wanted, caller: context.Caller) -> tuple[str, ...]:
+    """Like `prepare`, for a change that is no migration. The move is kept only while the caller repeats the call."""
+    ctx.component(_Preparation).needed_until = ctx.clock.monotonic() + REPAIR_S
+    return await prepare(ctx, wanted, caller)
 
 
 async def cancel_move(ctx: context.RequestContext) -> None:
-    """Cancel a prepared move of the store. Do nothing if there is no move or if the move is already committed.
+    """Cancel a prepared move of the store. Do nothing if the move is committed, or if a change still needs it.
 
     Call this function repeatedly. The move's record is deleted only after every future member, including any that
     is offline, has deleted its copy of the store.
     """
-    move = await move_in_progress(ctx)
-    if move is None or move.decided:
-        return
+    preparation = ctx.component(_Preparation)
+    async with preparation.lock:
+        move = await move_in_progress(ctx)
+        is_needed = ctx.state.latest_rollout.migration is not None or ctx.clock.monotonic() < preparation.needed_until
+        if not (move is None or move.decided or is_needed):
+            await _discard_copies(ctx, move)
+
+
+async def _discard_copies(ctx: context.RequestContext, move: moves.StoreMove) -> tuple[str, ...]:
+    """Delete the copies and then the record of a prepared move. Return what that is still waiting for."""
     servers = _servers_with_leftover_copy(move, await _current_members(ctx))
-    if any([await retire_member(ctx, server) for server in servers]):
-        return
-    deletes = [commands.delete(keys.encrypted_ca_keys_key(server)) for server in servers]
+    waits = tuple(filter(None, [await retire_member(ctx, server) for server in servers]))
+    if not waits:
+        await delete_move(ctx, move, [commands.delete(keys.encrypted_ca_keys_key(server)) for server in servers])
+    return waits
+
+
+async def delete_move(ctx: context.RequestContext, move: moves.StoreMove, deletes: Sequence[commands.Delete]) -> None:
+    """Delete the record of a move together with `deletes`, unless the move has been decided or superseded since."""
     async with ctx.write_lock:
-        if await move_in_progress(ctx) == move:  # it may have been decided meanwhile
+        if await move_in_progress(ctx) == move:
             await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.root.state))
 
 
@@ -110,14 +159,15 @@ async def ready_move(ctx: context.RequestContext) -> moves.StoreMove | None:
 
 
 async def commit_operations(
-    ctx: context.RequestContext, expanded: expansion.Expanded
+    ctx: context.RequestContext, expanded: expansion.Expanded, *, is_repair: bool = False
 ) -> tuple[commands.Operation, ...]:
     """Return the operations that commit the prepared move of the store. The result is empty if the store does not
     move. The caller must add the operations to the transaction that activates the document `expanded`.
 
     If the function `must_step_down` returns true for the operations, `ctx.moving` is set after the commit.
 
-    Raises `RefusedError` if the document would place the coordinator on too few members of the store.
+    Raises `RefusedError` if the document would place the coordinator on too few members of the store, and
+    `CopyNeededError` if the move for a repair is not ready.
     """
     live, wanted = membership.by_name(ctx.state.content), mic.member_addresses(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
@@ -126,6 +176,8 @@ async def commit_operations(
         return ()
     move = await ready_move(ctx)
     if move is None or not _move_matches_members(move, by_id):
+        if is_repair:
+            raise CopyNeededError(wanted)
         _check_quorum(present, by_id)
         return ()
     new = [store_member.server for store_member in move.new_members if store_member.server not in present.addresses]
@@ -219,13 +271,13 @@ async def _begin_move(
     present: _CurrentMembers,
     caller: context.Caller | None,
     *,
-    abandoned: tuple[names.ServerId, ...],
+    earlier: moves.StoreMove | None,
 ) -> moves.StoreMove:
     """Record the start of a move of the store to the servers in `wanted`.
 
-    The servers in `abandoned` still have data from an earlier move. They are recorded as former members, so that
-    they delete that data.
+    The servers that still have data from the `earlier` move are recorded as former members, so that they delete it.
     """
+    abandoned = _servers_with_leftover_copy(earlier, present)
     new_members = [
         store_membership.MemberId(ctx.deps.random.token(store_membership.TOKEN_BYTES), server, address)
         for server, address in sorted(wanted.items())
@@ -240,6 +292,8 @@ async def _begin_move(
     known = ctx.state.content.admissions
     detail = f"the store is copied to {', '.join(known[server].content.name for server in wanted)}"
     async with ctx.write_lock:
+        if await move_in_progress(ctx) not in {None, earlier}:
+            raise errors.BusyError("another move of the store has just been committed", hint="try again")
         await ctx.commit(context.Change(puts, ctx.root.state, caller=caller, detail=detail))
     return move
 
@@ -277,17 +331,19 @@ async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *,
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
     group.
     """
-    if move.external:
-        return ()
     known, result = ctx.state.content.admissions, []
     for store_member in move.new_members:
-        if store_member.server != ctx.deps.server_id and not replacement.runs_mic(ctx, store_member.server):
+        if _is_lagging(ctx, move, store_member):
             name = known[store_member.server].content.name if store_member.server in known else store_member.server
             progress = None if ctx.deps.copies is None else ctx.deps.copies.progress_of(store_member.server)
             needs_order = late and not (progress and progress.whole)  # an order would restart a running member
             problem = await send_copy_order(ctx, store_member.server, store_member.address) if needs_order else ""
             result.append(f"{name} does not run its store member yet" + (f": it {problem}" if problem else ""))
     return tuple(result)
+
+
+def _is_lagging(ctx: context.RequestContext, move: moves.StoreMove, member: store_membership.MemberId) -> bool:
+    return not (move.external or member.server == ctx.deps.server_id or replacement.runs_mic(ctx, member.server))
 
 
 async def _prepare_local_member(

@@ -55,6 +55,7 @@ from coordinator.runtime.roles import (
 )
 from coordinator.runtime.store import control_socket, early_member, engine, member_details, shared_level, snapshots
 from coordinator.store import port
+from coordinator.store.backends.raft import disk_space
 from coordinator.store.backends.raft import store as raft_store
 from coordinator.support import connection_errors
 from coordinator.trust import authority
@@ -149,10 +150,10 @@ class MicRole:
         try:
             local_state = server_state.load_for_role(context)
             layout = settings.ServerDirectoryLayout(context.server_directory)
+            self._local_state = local_state
+            self._move = store_move.StoreMove(local_state, layout, context.clock)  # `stop` may interrupt the next step
             await member_details.equip_new_machine(layout, local_state, context.random)
             self._authority = authority.Authority.load(local_state.root)
-            self._local_state = local_state
-            self._move = store_move.StoreMove(local_state, layout, context.clock)
             self._artifacts = artifact_services.CoordinatorArtifacts(
                 context, local_state, self._request_context, self._move.copies
             )
@@ -469,6 +470,8 @@ class MicRole:
         if isinstance(problem, leadership.LeadershipHeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
         health = role.Health.DEGRADED if self._met else role.Health.PROGRESSING
+        if problem.message == disk_space.NO_MAJORITY:  # the others may have a majority without this member
+            return role.Report(health, problem.code, "this coordinator is not in contact with a leader of the store")
         return role.Report(health, problem.code, problem.message)
 
     async def _become_leader(self, store: engine.MicStore) -> None:

@@ -125,11 +125,9 @@ class StoreMove:
         this server. The call blocks.
         """
         self._store = store if isinstance(store, raft.RaftStore) else None
+        self.copies.reads = store.get
         if self._store is None:
-            self.copies.reads, self.copies.external = (
-                store.get,
-                functools.partial(self._etcd_settings_message, store),
-            )
+            self.copies.external = functools.partial(self._etcd_settings_message, store)
         if self._ended is None and self._store is not None:
             self._ended = next_group.load_previous_group(self._layout, self._local_state.identity.cluster, store.member)
 
@@ -142,11 +140,11 @@ class StoreMove:
     async def remove_old_group(self) -> None:
         """Wait until the store move is complete, and then remove the files of the previous Raft group."""
         store = self._store
-        while store is not None and self._store is store and self._ended is not None:
+        while store is not None and self._store is store and next_group.has_previous_group(self._layout, store.member):
             await anyio.sleep(TIDY_S)
-            if not store.next_members and store.local(keys.MOVE) is None:
-                await anyio.to_thread.run_sync(next_group.remove_previous_group, self._layout, store.member)
+            if not store.next_members and not self._created_by_move(store):
                 self._ended = None
+                await anyio.to_thread.run_sync(next_group.remove_previous_group, self._layout, store.member)
 
     async def seal_group(self) -> bool:
         """Permanently close (seal) the current Raft group if a configuration revision has moved the store to other

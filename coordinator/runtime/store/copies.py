@@ -9,6 +9,8 @@ Invariants:
   the key in its membership record.
 - A standby serves no copies until its Raft group is sealed (permanently closed), so that the leader knows the
   progress of every copy.
+- A machine that has replaced a new member never gets the sealed state, because it would vote without the promises of
+  its predecessor. The sealed state lists only the old machine's key.
 """
 
 import socket
@@ -36,6 +38,7 @@ REPORT_MAX_AGE_S: Final = 5.0  # a store copy's progress report is ignored after
 _LOG = logs.Log("store")
 
 
+NO_MOVE: Final = "no move of the store is in progress"
 _PASSIVE: Final = "this coordinator is not the active one"
 
 Reads = Callable[[bytes], Awaitable[port.KeyValue | None]]
@@ -135,7 +138,7 @@ class CopyServer:
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
         self.reads: Reads = _read_no_key
-        """The function that reads keys from the external store."""
+        """The function that reads keys from the running store."""
         self._cluster = cluster
         self._own = own
         self._clock = clock
@@ -197,7 +200,8 @@ class CopyServer:
             response = await self.rejoin(stream.peer) if self.active and self.rejoin else CopyRefused(_PASSIVE)
             await stream.send(_encode(response))
             return
-        problem = await self._denial_reason(stream.peer)
+        late = self.late(stream.peer.server_id) if self.active else None
+        problem = await self._denial_reason(stream.peer, is_late=late is not None)
         if problem:
             await stream.send(_encode(CopyRefused(problem)))
             return
@@ -211,7 +215,6 @@ class CopyServer:
                 if self.external is not None:
                     await stream.send(_encode(await self.external(stream.peer.server_id)))
                     await anyio.sleep_forever()
-                late = self.late(stream.peer.server_id) if self.active else None
                 if late is not None:
                     await stream.send(_encode(late))
                     await anyio.sleep_forever()
@@ -231,9 +234,13 @@ class CopyServer:
 
     async def _receive_progress(self, stream: streams.Stream, progress: CopyProgress) -> None:
         server = stream.peer.server_id
-        while True:
-            self._taking[server] = ReceivedProgress(progress, self._clock.monotonic())
-            progress = _PROGRESS_DECODER.decode(await stream.receive())
+        try:
+            while True:
+                self._taking[server] = ReceivedProgress(progress, self._clock.monotonic())
+                progress = _PROGRESS_DECODER.decode(await stream.receive())
+        finally:
+            if not progress.whole:  # an incomplete copy is only in the memory of a process that may have ended
+                self._taking.pop(server, None)
 
     async def _send_frames(self, stream: streams.Stream, giver: copying.CopySender) -> None:
         while (copy_source := self._gives()) is not None:
@@ -247,11 +254,11 @@ class CopyServer:
             if waited.cancelled_caught:
                 await stream.send(_encode(copying.Entries((), source.applied)))
 
-    async def _denial_reason(self, peer: peers.PeerIdentity) -> str:
+    async def _denial_reason(self, peer: peers.PeerIdentity, *, is_late: bool) -> str:
         """Return why `peer` is not allowed to copy the store from this coordinator, or an empty string if it is
         allowed.
         """
-        if self.external is not None:
+        if self.external is not None or is_late:
             return await denial_reason(self.reads, self._cluster, peer) if self.active else _PASSIVE
         copy_source = self._gives()
         if copy_source is None:
@@ -281,7 +288,7 @@ async def denial_reason(reads: Reads, cluster: names.ClusterId, peer: peers.Peer
     item, trust = await reads(keys.MOVE), await reads(keys.TRUST)
     admission_item = await reads(keys.admission(peer.server_id))
     if item is None or trust is None or admission_item is None:
-        return "no move of the store is in progress"
+        return NO_MOVE
     member_ids = moves.MOVE.decode(item.value).new_members
     if peer.server_id not in {member_id.server for member_id in member_ids}:
         return "the store is not moving to this server"

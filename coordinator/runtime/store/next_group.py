@@ -103,9 +103,11 @@ def create_and_install_member(
     server: names.ServerId,
     ended: mvcc.State,
     random: effects.Random,
+    old_members: tuple[str, ...] = (),
 ) -> None:
     """Create this server's member of the new Raft group from the old group's final state `ended`, and replace the
-    local store with that member. The call is safe to repeat.
+    local store with that member. The call is safe to repeat. A local member that is one of the `old_members` may have
+    missed the end of its group.
 
     Raises `RefusedError` if the local store belongs to a Raft group that has not been sealed (permanently closed),
     and `InUseError` if the coordinator is running on this server. The errors of `stage_member` are propagated.
@@ -116,7 +118,7 @@ def create_and_install_member(
         if own is not None and _stored_member(layout) == own.member:
             return
         stage_member(layout, cluster, server, ended, random)
-        if layout.store.exists():
+        if layout.store.exists() and _stored_member(layout) not in old_members:
             _check_group_sealed(layout, cluster)
         install_member(layout, server, ended)
 
@@ -271,6 +273,10 @@ def load_previous_group(
         image = files.read(store_files, cluster)
     source = copying.Source(image.identity.members, log.Log(image.last), image.last.index, image.state)
     return SealedGroup(source) if image.state.sealed else None
+
+
+def has_previous_group(layout: settings.ServerDirectoryLayout, member: str) -> bool:
+    return _previous_directory(layout, member).exists()
 
 
 def remove_previous_group(layout: settings.ServerDirectoryLayout, member: str) -> None:

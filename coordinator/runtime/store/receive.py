@@ -85,7 +85,7 @@ class StoreReceiver:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.watch, self._here, self._layout)
             tasks.start_soon(self._artifacts.run)
-            tasks.start_soon(self._copy_loop)
+            tasks.start_soon(self._copy_loop, tasks.cancel_scope)
             await self._monitor_space_and_connectivity()
             if self._runs_member:
                 await early_member.run(self._layout, self._here)
@@ -96,14 +96,19 @@ class StoreReceiver:
 
     # --- the connection -------------------------------------------------------------------------------------------
 
-    async def _copy_loop(self) -> None:
-        """Try to copy the store from each coordinator in turn, until cancelled."""
+    async def _copy_loop(self, process: anyio.CancelScope) -> None:
+        """Try to copy the store from each coordinator in turn. If the move was cancelled and this server keeps its
+        coordinator, no order follows that would end the `process`.
+        """
         while True:
             for place in self._order.parents:
                 try:
                     await self._copy(place)
                 except (errors.TiercastError, msgspec.MsgspecError, OSError) as problem:
                     self._record_problem(redaction.reason(problem))
+                    if self._reported_problem == copies.NO_MOVE and next_group.has_mic_role(self._layout):
+                        (self._layout.root / ORDER).unlink(missing_ok=True)
+                        process.cancel()
             await anyio.sleep(RETRY_S)
 
     async def _copy(self, place: tuple[str, int]) -> None:
@@ -233,10 +238,10 @@ class StoreReceiver:
             encrypted_keys = state.keys.get(keys.encrypted_ca_keys_key(identity.server_id))
             if encrypted_keys is not None:
                 self._save_authority_keys(encrypted_keys.value)
-            next_group.create_and_install_member(
-                self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom()
-            )
             old_members = self._taker.position.members
+            next_group.create_and_install_member(
+                self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom(), old_members
+            )
             self._runs_member = early_member.has_continuing_coordinator(old_members, state, identity.server_id)
         except errors.InUseError as problem:
             _LOG.info("the coordinator on this server will switch to the new store itself", reason=problem.message)

@@ -34,6 +34,7 @@ _IN_TERM: Final = (
 """The message types that a member can handle without writing its term or vote to disk, provided that the message
 does not have a newer term.
 """
+NO_MAJORITY: Final = "a majority of the store's members is not responding"
 
 
 class DiskSpace:
@@ -63,7 +64,7 @@ class DiskSpace:
             return errors.NoQuorumError(
                 f"this store member cannot replicate from the other members: {self._cause.message}"
             )
-        return errors.NoQuorumError("a majority of the store's members is not responding")
+        return errors.NoQuorumError(NO_MAJORITY)
 
     def needs_reservation(self, size_bytes: int, now: float) -> bool:
         """Return whether more disk space should be reserved before `size_bytes` bytes are written to the journal.

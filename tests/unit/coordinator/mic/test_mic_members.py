@@ -70,3 +70,10 @@ async def test_who_has_copied_for_another_goal_drops_that_in_the_end() -> None:
     await prepare.cancel_move(one.ctx)
     assert sorted(one.ordered_servers()) == ["n1", "n2"]
     assert await prepare.move_in_progress(one.ctx) is None
+
+
+async def test_a_return_to_the_present_members_discards_the_prepared_move() -> None:
+    one = await cluster()
+    await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
+    assert await prepare.prepare(one.ctx, {mic_world.C1: "10.1.0.11"}) == ()
+    assert await prepare.move_in_progress(one.ctx) is None
