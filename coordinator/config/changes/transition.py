@@ -126,6 +126,7 @@ class _PlanInput(msgspec.Struct, frozen=True):
     unenrolled: frozenset[names.ServerName]
     entry: document_pair.RequestOrigin
     stepping: bool = False
+    displaced: frozenset[names.ServerName] = frozenset()
 
 
 _ANYWHERE = document_pair.RequestOrigin()
@@ -147,6 +148,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     stepping: bool = False,
     abandoned: Sequence[DocumentInUse] = (),
     skipped: Sequence[DocumentInUse] = (),
+    displaced: frozenset[names.ServerName] = frozenset(),
 ) -> Plan:
     """Compute the plan for a change to the valid document `target`.
 
@@ -160,10 +162,11 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     - `abandoned` holds the documents of the offline servers that the user has chosen to skip. Those servers are not
       in `absent`.
     - `skipped` holds the older documents of all skipped servers, for which only the rules about data are checked.
+    - `displaced` lists the coordinators' servers whose machines lack their address in the active document (rule D3).
     """
     expanded = expansion.expand(target)
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
-    inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping)
+    inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping, displaced)
     before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
     difference = with_restarts_of_older_workers(diff.compare_expanded(before, expanded, catalogue), older or {})
     difference, data_warnings = _warn_of_data_loss(difference, older or {})
@@ -287,8 +290,9 @@ def _obstacles(
             stepping=inputs.stepping,
         )
         of_data = data_sets.data_loss_obstacles(rule_input, live.instances if index == 0 else None, unguarded)
+        lost = _lost_addresses(inputs, expanded)
         for obstacle in (
-            *change_rules.obstacles(rule_input),
+            *(one for one in change_rules.obstacles(rule_input) if one.rule != "D3" or one.subject not in lost),
             *of_data,
             *returning_data.stale_data_obstacles(live.pasts, inputs.target),
         ):
@@ -301,6 +305,26 @@ def _obstacles(
                 report = msgspec.structs.replace(obstacle, message=message, held_by=tuple(sorted(holders)))
             result.setdefault((obstacle.rule, obstacle.subject, obstacle.forbids), report)
     return tuple(result.values())
+
+
+def _lost_addresses(inputs: _PlanInput, live: expansion.Expanded) -> set[str]:
+    """Return the subjects of rule D3 for the coordinators that no longer listen on their address in the document
+    `live`. No migration can keep such an address. The rule applies anyway unless a majority keeps its addresses.
+    """
+    active, servers = inputs.live[0][1].document.servers, live.document.servers
+    old, new = (
+        {one.server: one.address for one in topology.master_site_coordinators(it)} for it in (live, inputs.target)
+    )
+    if 2 * len(old.items() & new.items()) <= len(old):
+        return set()
+    return {
+        f"{name}.{alias}"
+        for name in old.keys() & new.keys() & active.keys()
+        if name in inputs.displaced
+        or old[name] not in expansion.listen_addresses(active[name], expansion.control_interface(active[name]))
+        if old[name] != new[name]
+        for alias in servers[name].interfaces
+    }
 
 
 def _skipped_server_data_risks(

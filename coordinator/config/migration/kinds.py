@@ -98,6 +98,8 @@ class Precondition(msgspec.Struct, frozen=True):
     """
     protects_data: bool = False
     """Whether data depends on the precondition, so that `--strand` does not lift it."""
+    hint: str = ""
+    """What to do instead of `--strand`, if that option does not end the wait."""
 
     @property
     def is_met(self) -> bool:

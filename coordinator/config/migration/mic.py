@@ -59,7 +59,13 @@ def propose(plan_input: kinds.PlanInput, draft: model.Document) -> kinds.Proposa
 def _members_connected_condition(plan_input: kinds.PlanInput, new: Places) -> tuple[kinds.Precondition, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & plan_input.observed.absent - (plan_input.observed.members or frozenset())
-    return (kinds.Precondition("each new member of the store is connected", tuple(sorted(away))),) if away else ()
+    if not away:
+        return ()
+    name = min(away)
+    hint = f"let a new machine join with `tiercast token create --server {name}`"
+    if name not in plan_input.observed.unenrolled:
+        hint = f"if {name} is lost, run `tiercast server expel {name}`, and {hint}"
+    return (kinds.Precondition("each new member of the store is connected", tuple(sorted(away)), hint=hint),)
 
 
 def member_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:

@@ -236,6 +236,17 @@ async def store_members(ctx: context.RequestContext) -> frozenset[names.ServerNa
     return frozenset(result)
 
 
+def _coordinators_without_address(ctx: context.RequestContext) -> frozenset[names.ServerName]:
+    """Return the servers whose coordinator reports that its machine lacks the address in the active document."""
+    servers = state_membership.by_name(ctx.state.content)
+    return frozenset(
+        one.server
+        for one in topology.master_site_coordinators(ctx.state.expanded)
+        if one.server in servers and (ack := ctx.servers.ack(servers[one.server].server_id))
+        if any((role.role, role.code) == (one.role, "no_address") for role in ack.roles)
+    )
+
+
 async def _external_store_servers(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """Return the servers that have been sent the settings of the external store, and can therefore run a
     coordinator. If no server has been sent the settings, return only this server.
@@ -255,11 +266,16 @@ async def plan(
     entry: document_pair.RequestOrigin | None = None,
     *,
     restored: int = 0,
+    is_repair: bool = False,
 ) -> transition.Plan:
     """Return the plan for activating a document. `entry` identifies the web role through which the request reached
-    the coordinator. `restored` is the earlier revision that a rollback or an abort returns to.
+    the coordinator. `restored` is the earlier revision that a rollback or an abort returns to. The plan of a
+    repair assumes that the store has been copied to the document's coordinators.
     """
     offline = offline_servers(ctx, prepared_document.document)
+    members = await store_members(ctx)
+    if is_repair:
+        members = frozenset(document_pair.servers_of_mic(expansion.expand(prepared_document.document)))
     compute = functools.partial(
         transition.plan,
         await live_documents(ctx, prepared_document.document, restored),
@@ -267,7 +283,8 @@ async def plan(
         ctx.catalogue,
         absent=offline,
         unenrolled=offline.difference(state_membership.by_name(ctx.state.content)),
-        members=await store_members(ctx),
+        members=members,
+        displaced=_coordinators_without_address(ctx) if is_repair else frozenset(),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
         older=known_versions.outdated_servers(ctx),

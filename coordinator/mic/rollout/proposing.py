@@ -57,7 +57,8 @@ async def propose(
         requested = await planning.run_in_thread_if_large(requested, overtaking.with_former_site_names, ctx, requested)
     course = await _choose_course(ctx, caller, change, requested)
     document, merged = course.document, course.merged
-    change_plan = await planning.plan(ctx, document, caller.entry, restored=_restored_revision(ctx, change))
+    restored = _restored_revision(ctx, change)
+    change_plan = await planning.plan(ctx, document, caller.entry, restored=restored, is_repair=change.repairs_now)
     rule_warnings = frozenset(change_plan.warnings)
     stopped_renames = await _stopped_renames(ctx, course, change_plan)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
@@ -189,6 +190,7 @@ def _resolve_policy(
         *change_plan.warnings,
         *routing.joint_warnings(ctx, change, change_plan, is_staged=bool(resolved.stages)),
         *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
+        *(key_schema_warnings.for_stages(ctx.state.document, document.document) if resolved.stages else ()),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
         *(strategy.now_warnings(ctx, resolved, ordinary, document.document, change_plan) if is_hurried else ()),
         *(

@@ -102,6 +102,7 @@ async def build_transaction(ctx: context.RequestContext, proposal: request.Propo
 async def _build(ctx: context.RequestContext, proposal: request.Proposal) -> BuiltChange:
     change, document, running = proposal.request, proposal.document, proposal.running
     txn = transaction.Transaction(ctx, proposal.caller, change.digest)
+    txn.is_repair = change.repairs_now
     txn.store_secrets((*change.rotations, *proposal.requested.generated))
     revision = transaction.NewRevision(document, proposal.plan.difference, change.message)
     if change.options.replace:

@@ -20,9 +20,10 @@ from coordinator.mic.config import (
     section_history,
 )
 from coordinator.mic.config import plan as planning
+from coordinator.mic.members import prepare as members
 from coordinator.mic.migration import plan_pages
 from coordinator.mic.request import context, idempotency, rollout_history, tracks
-from coordinator.mic.rollout import proposing, starting
+from coordinator.mic.rollout import proposing, repairs, starting
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import (
     conditions,
@@ -88,13 +89,15 @@ def _change_request(
 
 
 async def submit(ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest) -> base.Applied:
-    """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, wait
-    for those servers and try once more.
+    """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, or
+    because the store must be copied first, wait for that and try once more.
     """
     _reject_if_isolated(ctx)
     policy.check_options(change.kind, change.options)
     try:
         return await _submit(ctx, caller, change)
+    except members.CopyNeededError as needed:
+        await repairs.copy_store(ctx, caller, needed.wanted)
     except errors.TiercastError as error:
         cause = error if isinstance(error, request.RuleViolationError) else error.__cause__
         is_about_absence = isinstance(cause, request.RuleViolationError) and returning.may_pass_after_reconnect(
@@ -174,7 +177,7 @@ async def _parts(
     """Return the releases of a change. A change with `--replace` is never rejected for the sake of a staged joint
     release, so it withdraws a release that it cannot pass.
     """
-    parts = await routing.parts(ctx, caller, change, document)
+    parts = await repairs.adapt_parts(ctx, caller, change, document, await routing.parts(ctx, caller, change, document))
     for part in (one for one in parts if one.change.spares_joint_release):
         try:
             guards.run_all(part.ctx, await proposing.propose(part.ctx, caller, part.change, part.document))

@@ -349,6 +349,7 @@ class ChangeSubmitter:
         if trace := self._console.environment.get(TRACEPARENT, ""):
             ask = msgspec.structs.replace(ask, headers={**ask.headers, trace_context.HEADER: trace})
         end = self._console.clock.monotonic() + AGAIN_S
+        copied_by = self._console.clock.monotonic() + self._choice.timeout
         lost: errors.TiercastError | None = None
         while True:
             try:
@@ -357,6 +358,10 @@ class ChangeSubmitter:
                 code = api_client.code_of(error)
                 if (fallback := _without_unknown_field(ask, error)) is not None:
                     ask = fallback
+                    continue
+                if self._is_urgent and code == errors.BusyError.code and self._console.clock.monotonic() < copied_by:
+                    self._console.progress(error.message)  # a repair waits for the copies of the store
+                    self._console.sleep(AGAIN_PAUSE_S)
                     continue
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in errors.TEMPORARY:

@@ -38,6 +38,8 @@ class _RunningMigrationAction:
     """Remembers the id of a migration while this coordinator is running one of the migration's actions."""
 
     migration = ""
+    finished: tuple[object, ...] = ()
+    """The migration and its progress after the last action that has finished."""
 
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
@@ -367,15 +369,20 @@ async def _run_action(ctx: context.RequestContext, migration: str, action: kinds
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
         if record is not None and record.id == migration:
+            is_repeated = ctx.component(_RunningMigrationAction).finished == (record.id, record.migration)
             await _record_action_done(ctx, record)
+            return ACTION_POLL_S * is_repeated
     return 0.0
 
 
 async def _record_action_done(ctx: context.RequestContext, record: Record) -> None:
-    txn = transaction.Transaction(ctx, None)
-    txn.save(rollout_record.after_migration_step(record))
-    await txn.commit()
-    ctx.component(_RunningMigrationAction).migration = ""
+    """Count an action as one step, even if it is repeated because a complete copy has fallen behind again."""
+    running = ctx.component(_RunningMigrationAction)
+    if running.finished != (record.id, record.migration):
+        txn, record = transaction.Transaction(ctx, None), rollout_record.after_migration_step(record)
+        txn.save(record)
+        await txn.commit()
+    running.migration, running.finished = "", (record.id, record.migration)
 
 
 def _publish_action_wait(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:

@@ -87,6 +87,9 @@ class Transaction:
         """Whether the transaction reverts an unconfirmed change automatically; see `returns`."""
         self.source_note = ""
         """The warning about the source files, if the transaction undoes a release and cannot merge them."""
+        self.is_repair = False
+        """Whether the transaction moves the store without a migration; see `repairs`."""
+        self._needed_copy: members_prepare.CopyNeededError | None = None
         self._documents: dict[names.Digest, document_source.Prepared] = {}
         self._events: list[records.Event] = []
         self._second_schema: dict[int, bool] = {}
@@ -330,7 +333,10 @@ class Transaction:
                 )
             ),
         )
-        member_changes = await members_prepare.commit_operations(ctx, expanded)
+        try:
+            member_changes = await members_prepare.commit_operations(ctx, expanded, is_repair=self.is_repair)
+        except members_prepare.CopyNeededError as needed:  # only the commit fails, so that a plan assumes the move
+            member_changes, self._needed_copy = (), needed
         self.operations += (*admissions.put_operations(tuple(assigned_admissions)), *pruned, *member_changes)
         self._moves_store = members_prepare.must_step_down(member_changes)
         self._removes_entry = self.caller is not None and _stops_entry_web_role(expanded, self.caller)
@@ -603,7 +609,7 @@ class Transaction:
 
     async def commit(self) -> None:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
-        `RequestContext.commit` and `for_whole_system`.
+        `RequestContext.commit` and `for_whole_system`, and `CopyNeededError`.
         """
         if await self._complete():
             await self._write()
@@ -619,6 +625,8 @@ class Transaction:
     async def _complete(self) -> bool:
         """Derive the signed state of the whole system, and return whether there is anything to write."""
         await self.check_team_limits()
+        if self._needed_copy is not None:
+            raise self._needed_copy
         self._hold_halted_release_servers()
         await self.update_restart_delays()
         adopted = self.ctx.master.offers.offer_adopted_by_document(self.state.content.digest)

@@ -30,6 +30,7 @@ PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
 _ACTIONS, _IS_UNLIMITED = "pause|resume|retry|skip|abort", r"(?![^`]*--(?:app|revision))(?=`| --)"
 _STEERING = re.compile(rf"(`tiercast rollout (?:{_ACTIONS})){_IS_UNLIMITED}")
 _ABOUT_ROLLOUTS = re.compile(rf"(`tiercast (?:rollback|rollout(?: (?:{_ACTIONS}))?)){_IS_UNLIMITED}")
+_WINDOW_CHECKS = (windows.check_can_wait, windows.check_system_wide)
 _NEXT_COMMAND = {
     rollout_record.State.RUNNING: "wait for the rollout to end (see `tiercast rollout`)",
     rollout_record.State.PAUSED: "continue the rollout with `tiercast rollout resume`",
@@ -54,7 +55,17 @@ def run_all(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     the change.
     """
     for guard in _applicable(proposal):
+        _run(guard, ctx, proposal)
+
+
+def _run(guard: Guard, ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    try:
         guard.check(ctx, proposal)
+    except errors.TiercastError as error:
+        change, is_about_timing = proposal.request, guard.in_plan == "waits" or guard.check in _WINDOW_CHECKS
+        if change.is_repair and not change.repairs_now and is_about_timing:
+            error.hint = "to change only the coordinators now, while the release continues, add `--urgent`"
+        raise
 
 
 def run_as_warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.RuleWarning, ...]:
@@ -64,7 +75,7 @@ def run_as_warnings(ctx: context.RequestContext, proposal: request.Proposal) -> 
     rejections = []
     for guard in _applicable(proposal):
         try:
-            guard.check(ctx, proposal)
+            _run(guard, ctx, proposal)
         except errors.TiercastError as error:
             if guard.in_plan is None:
                 raise
@@ -221,7 +232,7 @@ def _with_overtake_hint(
 ) -> errors.ConflictError:
     change, is_foreign = proposal.request, proposal.caller.team is not None and record.changes_shared_part
     can_be_urgent = not (change.options.urgent or change.prepare_only or change.adopted or is_foreign)
-    if can_be_urgent and not (record.migration or record.awaits_confirmation):
+    if can_be_urgent and not (record.migration or record.awaits_confirmation or proposal.plan.refusals):
         error.hint += "; to let a small change pass the rollout, add `--urgent`"
     return error
 
@@ -238,7 +249,8 @@ def rollout_conflict_error(
     if record.awaits_confirmation and record.current is None:
         next_command = "confirm the change with `tiercast rollout confirm`"
         detail = detail or " and needs a confirmation"
-    hint = f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`"
+    undo = "" if record.migration and record.migration.back else ", undo it with `tiercast rollout abort`"
+    hint = f"{next_command}{undo}, or override it with `--replace`"
     if len(record.applications) > 1 and not (record.activated or record.is_system_wide):
         hint += " and the whole document, because it is a joint release"
     if record.applications:

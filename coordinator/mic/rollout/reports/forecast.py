@@ -521,6 +521,8 @@ def _alternative_options(proposal: request.Proposal, early: Sequence[projection.
     """Return the options with which a change leaves these restarts waiting for their windows, if there are any."""
     if proposal.is_unchanged or proposal.stores_only_source:
         return ""
+    if proposal.migration_steps and proposal.running is not None and not proposal.request.is_repair:
+        return ""  # a migration cannot pass a rollout
     is_upgrade = proposal.request.kind in {policy.Kind.UPGRADE, policy.Kind.UPGRADE_ROLLBACK}
     if not (is_upgrade or proposal.policy.stages):  # an upgrade affects every server
         affected = proposal.plan.difference.affected_servers

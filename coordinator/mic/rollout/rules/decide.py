@@ -316,7 +316,8 @@ def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
             cause = gates[0].closed or wording.listing(blocking)
             hint = "to stop waiting for an offline server, apply the document again with `--strand SERVER`"
             can_skip = blocking and not any(gate.protects_data for gate in gates)
-            return Wait("migration", f"waiting until {gates[0].text} ({cause})", hint if can_skip else "", gates=gates)
+            hint = next((gate.hint for gate in gates if gate.hint), hint if can_skip else "")
+            return Wait("migration", f"waiting until {gates[0].text} ({cause})", hint, gates=gates)
         case steps.Refused(refusals):
             causes = (f"{refusal.rule}: {refusal.message}" for refusal in refusals)
             return Wait("error", wording.listing(causes, separator="; "), ABORT)

@@ -70,6 +70,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """If a whole document brings no change, its applications on which no part of the request acts."""
     spares_joint_release: bool = False
     """Whether `routing` has taken `--replace` out of the options, so that a staged joint release continues."""
+    is_repair: bool = False
+    """Whether `--urgent` makes the change in one step although it moves the store; see `repairs`."""
 
     def __post_init__(self) -> None:
         kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}
@@ -77,6 +79,10 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
             if self.kind is policies.Kind.APPLY and getattr(self, field):
                 msgspec.structs.force_setattr(self, "kind", kind)
             msgspec.structs.force_setattr(self, field, self.kind is kind)
+
+    @property
+    def repairs_now(self) -> bool:
+        return self.is_repair and self.options.urgent
 
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:

@@ -197,7 +197,7 @@ async def _divide(
         return await _parts_for_unchanged_request(ctx, caller, change, new, repeated)
     restored = change.source.revision if change.is_rollback else 0
     restored = 0 if restored and rollout_history.was_never_active(ctx, restored) else restored
-    whole = await plan.plan(ctx, pinned, caller.entry, restored=restored)
+    whole = await plan.plan(ctx, pinned, caller.entry, restored=restored, is_repair=change.repairs_now)
     if whole.refusals:
         return _system_wide_parts(ctx, change, requested, active)
     concerned = await plan.run_in_thread_if_large(
