@@ -98,9 +98,13 @@ def next_steps_hint(view: stages.StagesView) -> str:
     """
     own = releases.app_option_text(view.applications)
     which = own or (f" --revision {view.first_revision or view.version.revision}" if view.applications else "")
+    can_abort = view.base.revision and not (view.migration and view.migration.back)
+    undo = f", or undo the change with `tiercast rollout abort{which}`" if can_abort else ""
     if view.outcome == "failed":
-        return f"see the causes with `tiercast status{own}`, or undo the change with `tiercast rollout abort{which}`"
+        if undo and view.migration:  # its last step has been taken, so it cannot be aborted any more
+            undo = f", or undo the change with `tiercast rollback --to {view.base.revision}`"
+        return f"see the causes with `tiercast status{own}`{undo}"
     if view.hint or view.state not in {"stopped", "paused"}:
         return view.hint
     action = "retry" if view.state == "stopped" else "resume"
-    return f"continue with `tiercast rollout {action}{which}`, or undo the change with `tiercast rollout abort{which}`"
+    return f"continue with `tiercast rollout {action}{which}`{undo}"

@@ -46,6 +46,10 @@ class Origins:
         """Return whether a source path stands for a default value, which is not written anywhere."""
         return any(path[:length] in self._layout.defaults for length in range(2, len(path) + 1))
 
+    def default_places(self) -> frozenset[Path]:
+        """Return the paths of the sites and servers that are not written anywhere."""
+        return frozenset(path for path in self._layout.defaults if path[0] in {"sites", "servers"} and not path[2:])
+
     def role_value_path(self, role: layout.Role, below: Path) -> Path:
         """Return the path in the source document at which one of a role's values is written. `below` is the value's
         path within the role.

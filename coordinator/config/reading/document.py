@@ -36,6 +36,7 @@ _TYPOGRAPHIC = re.compile("'[\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb]")
 """Matches a quoted value in an error message if the value starts with a typographic quotation mark."""
 
 _Grants = grants.Grants
+_Path = findings.Path
 _Finding = findings.Finding  # from Python 3.14 on, a field hides the module of its name
 
 
@@ -61,6 +62,8 @@ class Reading(msgspec.Struct, frozen=True):
     """The sites for which a `tiercast/2` source writes `former`, with the written value. None for a flat document."""
     grants: _Grants = {}
     """The grants of a `tiercast/2` source, which the flat document does not have."""
+    assumed: frozenset[_Path] = frozenset()
+    """The paths of the master site and its servers, if they come from the defaults instead of the source."""
 
     @property
     def valid(self) -> bool:
@@ -174,6 +177,7 @@ def read_traced(
                 system.is_consulted,
                 _former(written),
                 written.grants if isinstance(written, source.SourceDocument) else {},
+                frozenset() if compiled is None else compiled.origins.default_places(),
             ),
             parts,
             written,

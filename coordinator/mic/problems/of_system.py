@@ -9,11 +9,12 @@ from coordinator.mic.backup import export, losses
 from coordinator.mic.config import redundancy_warnings, reverts
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.kv import limit_usage
+from coordinator.mic.members import finish
 from coordinator.mic.problems import deferrals, of_sites, outbox
 from coordinator.mic.request import context
 from coordinator.mic.restarts import urgent_fixes
 from coordinator.mic.state import rollout_record
-from coordinator.store import port
+from coordinator.store import membership, port
 from coordinator.trust import certificates
 from tiercast.api import problems
 from tiercast.common import units, wording
@@ -102,11 +103,14 @@ def _of_backups(ctx: context.RequestContext, wall: float) -> Iterator[_Problem]:
     last, records = ctx.component(export.Backups).last, ctx.state.records
     if last is None and records:
         since = records[min(records)].issued
-        severity = problems.WARNING if wall - since > FIRST_BACKUP_S else problems.INFO
+        severity = problems.WARNING if abs(wall - since) > FIRST_BACKUP_S else problems.INFO
         summary, cause = "the system has no backup", "no backup has been completed yet"
     elif last is not None and wall > (since := last.created + BACKUP_S):
         severity, summary = problems.WARNING, "the last backup is old"
         cause = f"it was created on {of_sites.format_date(last.created)}"
+    elif last is not None and last.created > wall + 3600:  # more than the skew between coordinators
+        since, severity, summary = wall, problems.WARNING, "the age of the last backup is unknown"
+        cause = f"it is dated {of_sites.format_date(last.created)}, so a clock is or was wrong"
     else:
         return
     command = "tiercast backup create -o backup.tcb"
@@ -126,6 +130,15 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus | None) -> It
     status = "tiercast store status"
     if ctx.recovery:
         yield "recovery", problems.CRITICAL, "the store needs recovery", ctx.recovery, status
+    if former := sorted(ctx.component(finish.FormerMembers)):
+        cause = f"{wording.listing(former)} cannot delete it while offline, so a lost machine must be revoked"
+        yield (
+            "move",
+            problems.WARNING,
+            "a former coordinator has the store",
+            cause,
+            f"tiercast server expel {former[0]}",
+        )
     if lost := ctx.component(losses.Losses).secrets:
         cause = f"{wording.listing(lost)} must be set again"
         yield (
@@ -147,7 +160,7 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus | None) -> It
     if store.alarms:
         yield "alarms", problems.CRITICAL, "the store reports an alarm", "; ".join(store.alarms), status
     behind = [
-        one.address or one.member
+        member_server(ctx, one) or one.address or one.member
         for one in store.members
         if (one.silent_s or 0.0) > MEMBER_SILENT_S
         or (one.matched is not None and store.committed - one.matched > MEMBER_LAG)
@@ -155,6 +168,15 @@ def _of_store(ctx: context.RequestContext, store: port.StoreStatus | None) -> It
     if behind:
         cause = f"members that lag or do not respond: {wording.listing(behind)}"
         yield "members", problems.WARNING, "the store may not survive another failure", cause, status
+
+
+def member_server(ctx: context.RequestContext, member: port.MemberStatus) -> str:
+    """Return the server of a member. An ID without a server belongs to the only member, which runs in this process."""
+    if isinstance(ctx.store, port.External):
+        return ""
+    parsed = membership.parse_member(member.member)
+    target = ctx.convergence.targets.get(ctx.deps.server_id if parsed is None else parsed.server)
+    return "" if target is None else target.name
 
 
 def _of_database(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[tuple[str, str, str, str, str]]:

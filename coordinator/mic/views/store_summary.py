@@ -5,7 +5,7 @@ from typing import Final
 from coordinator.mic.kv import operations
 from coordinator.mic.problems import of_system
 from coordinator.mic.request import context
-from coordinator.store import membership, port
+from coordinator.store import port
 from tiercast.api import browsing, kv
 
 SILENT_S: Final = 5.0  # many heartbeats; a problem opens only if the silence lasts
@@ -28,7 +28,7 @@ async def describe(ctx: context.RequestContext, caller: context.Caller, request:
 
 
 def _member(ctx: context.RequestContext, status: port.StoreStatus, member: port.MemberStatus) -> browsing.StoreMember:
-    server = _server_name(ctx, member)
+    server = of_system.member_server(ctx, member)
     return browsing.StoreMember(
         name=server or member.address or member.member,
         state=member_state(status, member),
@@ -36,15 +36,6 @@ def _member(ctx: context.RequestContext, status: port.StoreStatus, member: port.
         silent_s=member.silent_s,
         note=member.note,
     )
-
-
-def _server_name(ctx: context.RequestContext, member: port.MemberStatus) -> str:
-    """Return the server of a member. An ID without a server belongs to the only member, which runs in this process."""
-    if isinstance(ctx.store, port.External):
-        return ""
-    parsed = membership.parse_member(member.member)
-    target = ctx.convergence.targets.get(ctx.deps.server_id if parsed is None else parsed.server)
-    return "" if target is None else target.name
 
 
 def member_state(status: port.StoreStatus, member: port.MemberStatus) -> str:

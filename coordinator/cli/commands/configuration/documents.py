@@ -98,10 +98,11 @@ def _format_validation_report(result: reading.Reading) -> str:
     text, document = findings.lines(result.findings, result.texts), result.document
     if document is None:
         return f"{text}\n{findings.summary(result.findings)}"
-    counts = (
-        f"{printing.count(len(document.sites), 'site')}, {printing.count(len(document.servers), 'server')}, "
-        f"{printing.count(len(document.roles), 'role')}"
-    )
+    sites = [name for name in document.sites if ("sites", name) not in result.assumed]
+    servers = {name for name in document.servers if ("servers", name) not in result.assumed}
+    placed = (roles for site in document.structure.values() for name, roles in site.items() if name not in servers)
+    roles = len(document.roles) - (sum(map(len, placed)) if result.assumed else 0)
+    counts = ", ".join(map(printing.count, (len(sites), len(servers), roles), ("site", "server", "role")))
     if not result.valid:
         return f"{text}\n{findings.summary(result.findings)} in {counts}"
     warning_suffix = f", {printing.count(len(result.findings), 'warning')}" if result.findings else ""
