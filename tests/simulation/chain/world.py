@@ -16,6 +16,7 @@ from tests.simulation.chain.promises import applications, forecasts
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
+from tests.support import hints
 
 COMMAND_S = 400.0
 START_S = 60.0
@@ -64,6 +65,8 @@ class World:
         self.databases = database.Databases(self)
         self.effects = 0
         """Counts the commands that were not rejected, the faults and the moves of the calendar."""
+        self.checks_hints = False
+        """Whether each option in a hint must belong to the running or to a quoted command."""
         self.sight = Sight()
         self.notes = {}
         """What a family of actions remembers between its steps, under a key of its choice."""
@@ -115,6 +118,8 @@ class World:
         self.effects += result.status not in REFUSED
         self.tell(f"exit {result.status}\n{result.errors}{'' if quiet or 'json' in words else result.output}".strip())
         assert not result.errors.startswith(("error: unknown option", "error: unknown command")), result.errors
+        if self.checks_hints:
+            hints.check(words, result.output + result.errors)
         if "an unexpected error occurred" in result.errors or "\n  request: " in result.errors:
             raise records.BrokenPromiseError("crash", f"`tiercast {line}`: {result.errors}")
         if must and result.status:

@@ -18,6 +18,8 @@ from coordinator.hop import link, tls_transport
 from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
+from coordinator.runtime.store import next_group
+from coordinator.store.backends.raft.disk import files, journal
 from coordinator.support import disk_thread, syscalls
 from nodeagent.supervision import (
     accounts,
@@ -53,8 +55,16 @@ def install():
     machine_record.read_facts = lambda _root: machine_record.Facts(machine_id=KERNEL.current.machine.serial)
     machine_record.host_name = lambda: KERNEL.current.machine.name
     memory_directory._file_system = lambda _directory: "tmpfs"
+    next_group._query_running_member_id = _read_open_member
     _stamp_artifacts()
     versions.install()
+
+
+def _read_open_member(layout):
+    """Read the ID past the directory's lock, because a query of the coordinator would block in a thread."""
+    unlocked = object.__new__(files.DiskFiles)
+    unlocked._directory = layout.store
+    return journal.read_identity(unlocked).member
 
 
 def _omit_tls_of_clients():
