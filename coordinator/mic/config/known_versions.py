@@ -1,6 +1,4 @@
-"""Collects the last known version of every component, and checks the features that a document does not show against
-those versions (rule D13). An offline server counts with the versions that it last reported.
-"""
+"""Checks the features that a document does not show against the last known version of every component (rule D13)."""
 
 from collections.abc import Collection, Iterator, Sequence
 
@@ -12,41 +10,13 @@ from coordinator.config.changes import diff, transition
 from coordinator.config.reading import section_index
 from coordinator.config.rules import versions
 from coordinator.mic.holds import freezes
-from coordinator.mic.request import context
+from coordinator.mic.request import context, installed_versions
 from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import messages, restarts
 from tiercast import errors
 from tiercast.common import wording
 
-
-def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
-    """Return the servers on which an agent or a worker process uses an older protocol."""
-    view, workers = ctx.convergence, _connected_workers(ctx)
-    result = {}
-    for server, item in view.targets.items():
-        facts = view.facts[server]
-        agent = messages.PROTOCOL if facts.ack is None else facts.ack.max_protocol
-        behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
-        behind |= {
-            worker.node: worker.max_protocol
-            for worker in (facts.ack.workers if facts.ack else ())
-            if worker.max_protocol < agent
-        }
-        if behind or agent < messages.PROTOCOL:
-            result[item.name] = versions.InstalledVersions(agent, behind, bool(facts.links) or item.name in workers)
-    return result
-
-
-def _connected_workers(ctx: context.RequestContext) -> dict[names.ServerName, dict[names.NodeName, int]]:
-    """Return the older worker processes whose relay, web role or domain centre is connected to this coordinator."""
-    result: dict[names.ServerName, dict[names.NodeName, int]] = {}
-    for child in ctx.master.publisher.children.values():
-        hello, server = child.hello, child.admit.server
-        if hello.max_protocol < messages.PROTOCOL and hello.name and server in ctx.state.expanded.by_server:
-            for node in topology.nodes(ctx.state.expanded, server):
-                if any(placed.name == hello.name for placed in node.roles):
-                    result.setdefault(server, {})[node.name] = hello.max_protocol
-    return result
+outdated_servers = installed_versions.outdated_servers
 
 
 def servers_lacking(

@@ -24,7 +24,8 @@ class Fence:
         """`write` commits a put as the leader, and returns its revision."""
         self._store, self._usage, self._write = store, usage, write
         self._settling = anyio.Lock()
-        self._doubts = self._last_guarded_doubt = self._settled = 0
+        self._unknown = self._last_guarded = self._settled = 0
+        """Unknown outcomes are numbered. These are the last one, the last guarded one and the last settled one."""
         self._schema_revision = 0
         self._guarded: dict[bytes, int] = {}
         """The revision of the last guarded write in each folder."""
@@ -35,14 +36,12 @@ class Fence:
     def knows_schemas(self) -> bool:
         """Whether the schemas of the owned folders are the same in memory as in the store."""
         usage = self._usage
-        return (
-            usage.is_counted and self._settled >= self._last_guarded_doubt and usage.revision >= self._schema_revision
-        )
+        return usage.is_counted and self._settled >= self._last_guarded and usage.revision >= self._schema_revision
 
-    def note_doubt(self, *, is_guarded: bool = False) -> None:
-        self._doubts += 1
+    def note_unknown_outcome(self, *, is_guarded: bool = False) -> None:
+        self._unknown += 1
         if is_guarded:
-            self._last_guarded_doubt = self._doubts
+            self._last_guarded = self._unknown
 
     def note_guarded_write(self, prefix: bytes, revision: int, *, changes_schema: bool) -> None:
         if len(self._guarded) >= REMEMBERED:
@@ -64,13 +63,13 @@ class Fence:
 
     async def settle(self, *, every_write: bool = False) -> None:
         """Wait until `knows_schemas`. Raises `NoCoordinatorError` if that takes too long, or any error of the store."""
-        needed = self._doubts if every_write else 0
+        needed = self._unknown if every_write else 0
         while self._settled < needed or not self.knows_schemas:
             async with self._settling:
-                if self._settled < max(needed, self._last_guarded_doubt):
-                    doubts, is_guarded = self._doubts, self._settled < self._last_guarded_doubt
+                if self._settled < max(needed, self._last_guarded):
+                    unknown, is_guarded = self._unknown, self._settled < self._last_guarded
                     self._schema_revision = max(
                         await self._write(commands.Put(keys.KV_FENCE, b"")), self._schema_revision
                     )
-                    self._settled, self._forgotten = doubts, self._schema_revision if is_guarded else self._forgotten
+                    self._settled, self._forgotten = unknown, self._schema_revision if is_guarded else self._forgotten
             await self._usage.catch_up(self._schema_revision)

@@ -232,7 +232,7 @@ class Keyspace:
             revision = result.revision if result is not None and result.succeeded else 0
             self.started_puts -= 1
             if result is None:
-                self.fence.note_doubt()
+                self.fence.note_unknown_outcome()
             if revision:
                 self._committed_at = now
                 self.history.written = max(self.history.written, revision) if entries else self.history.written
@@ -312,7 +312,7 @@ class Keyspace:
                     msgspec.structs.replace(arguments, compare=(condition, *arguments.compare)), request
                 )
             except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
-                self.fence.note_doubt(is_guarded=True)
+                self.fence.note_unknown_outcome(is_guarded=True)
                 raise
             changes_schema = result.succeeded and _changes_schema(arguments)
             if changes_schema or hold.blocks(arguments.success if result.succeeded else arguments.failure):
@@ -359,7 +359,7 @@ class Keyspace:
             reservation.revision = result.revision if puts else 0
             self._committed_at = self._clock.monotonic()
         except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
-            self.fence.note_doubt()
+            self.fence.note_unknown_outcome()
             raise
         finally:
             self.usage.release(reservation)

@@ -16,9 +16,8 @@ from coordinator.config import upward_keys
 from coordinator.config.key_schemas import checking
 from coordinator.config.rules import versions
 from coordinator.domains import scopes
-from coordinator.mic.config import known_versions
 from coordinator.mic.keyspace import key_access, owned_folders, schema_problems, transactions
-from coordinator.mic.request import context
+from coordinator.mic.request import context, installed_versions
 from coordinator.mic.state import keys
 from coordinator.store import commands, port
 from tiercast import errors
@@ -112,8 +111,8 @@ def _check_rights(ctx: context.RequestContext, caller: context.Caller, change: C
             f"this token may not change the schema of {shown}",
             hint=f"nothing was written; ask an administrator for a token with the scope schema:{shown}",
         )
-    if change.schema is not None and (old := known_versions.servers_lacking(ctx.root, features.OWNED_FOLDERS, ())):
-        known = known_versions.outdated_servers(ctx.root)  # an offline coordinator can return and become the leader
+    known = installed_versions.outdated_servers(ctx)  # also offline ones, which can return and become the leader
+    if change.schema and (old := versions.outdated_servers(features.OWNED_FOLDERS, (), ctx.state.expanded, known)):
         raise errors.RefusedError(
             f"{features.OWNED_FOLDERS.name} needs version {features.release(features.OWNED_FOLDERS.since)}, but an "
             f"older coordinator runs on {versions.format_servers(old, known)}",

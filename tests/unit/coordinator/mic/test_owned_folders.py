@@ -174,8 +174,8 @@ async def test_schemas_count_towards_the_quota_and_only_their_readers_see_the_fo
     usage = await world.call(V.KV_USAGE, kv.Nothing())
     assert usage["size_bytes"] - usage["history_bytes"] > 5000
     assert (usage["keys"], usage["schema_prefixes"]) == (0, ["/kv/shop/"])
-    stranger = await world.account("eve", "kv:other/:rw")
-    assert "shop" not in str(await world.call(V.KV_USAGE, kv.Nothing(), token=stranger))
+    other_team = await world.account("eve", "kv:other/:rw")
+    assert "shop" not in str(await world.call(V.KV_USAGE, kv.Nothing(), token=other_team))
     monkeypatch.setattr(limits, "KV_QUOTA_BYTES", usage["size_bytes"] + 7000)
     await world.own(large, {}, "no_space", prefix="other/")
     await world.own(None, {})
