@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from coordinator.config import model
-from tests.support import fake_mic, history_world, terminal
+from tests.support import fake_mic, history_world, simulated_chain, terminal
 from tiercast.api import base, kv, readers
 
 pytestmark = pytest.mark.anyio
@@ -261,6 +261,16 @@ def test_a_rewind_warns_of_a_wrong_clock_before_it_asks(cli):
     cli.system.answers |= {V.KV_PAST: past, V.KV_TXN: kv.Done(revision=50)}
     done = cli.run("kv", "revert", "app/", "--prefix", "--to", "15m", typed="y\n")
     assert (done.exit, "warning: times run backwards" in done.stderr.partition("[y/N]")[0]) == (0, True)
+
+
+async def test_a_plan_warns_if_a_schema_waits_for_the_last_stage():
+    def source(version, schema):
+        return f"{simulated_chain.with_applications(2, version)}\nkeys: {json.dumps({'schemas': {'shop/': schema}})}"
+
+    async with simulated_chain.running(2, source("1", SHOP)) as chain:
+        for schema, stages, warns in ((SECRET, ("1", "rest"), True), (SECRET, (), False), (SHOP, ("1", "rest"), False)):
+            applied = await chain.apply(source("2", schema), stages=stages, keep=0, dry_run=True)
+            assert ("only in the last stage" in applied["plan_text"]) == warns
 
 
 async def test_kv_configure_has_the_options_that_its_hints_suggest(world):
