@@ -139,9 +139,9 @@ class Model(Generic[_M]):
         text = error.message if isinstance(error, errors.TiercastError) else redaction.reason(error)
         place, kind = "", f"rejected with {type(error).__name__}"
         if isinstance(error, msgspec.ValidationError):
-            found = None if error.__cause__ else _MSGSPEC_KIND.match(str(error))
+            found = None if error.__cause__ else _MSGSPEC_KIND.match(text)
             kind = found[0] if found else "invalid value"
-            place = found[1] if (found := _MSGSPEC_PLACE.search(str(error))) else ""
+            place = found[1] if (found := _MSGSPEC_PLACE.search(text)) else ""
         is_unknown = kind.startswith("Object contains unknown")
         yield _Fault(place, kind, kind, is_unknown) if self.has_secrets else _Fault("", text, kind, is_unknown)
 
@@ -155,7 +155,7 @@ class Model(Generic[_M]):
         lost = list(settings_fields.lost_defaults(settings, document))
         found = {
             "these keys arrive as text, because the model gives them no type": untyped,
-            "these keys look like null, but arrive as text": null,
+            "these keys spell null, but arrive as text": null,
             "the model has no field for these names": _find_unknown(document, self._shape, remove=False),
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }

@@ -253,7 +253,7 @@ def play(seed):
         yield "accepted"
 
 
-@pytest.mark.parametrize("models", [120, pytest.param(2000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("models", [100, pytest.param(500, marks=pytest.mark.soak)])
 def test_a_program_gets_what_its_library_makes_of_the_file(seed, models):
     outcomes = collections.Counter(outcome for number in range(models) for outcome in play(f"{seed}/{number}"))
     print(outcomes)

@@ -329,7 +329,7 @@ def test_the_work_for_empty_mappings_grows_with_their_number():
     assert keys.passes <= 2
 
 
-def test_a_free_form_mapping_of_msgspec_stays_open_beside_a_closed_alternative():
+def test_a_free_form_mapping_of_msgspec_stays_open_in_a_union_with_a_closed_alternative():
     one = msgspec.defstruct("One", [("options", dict[str, Any])], tag=True)
     other = msgspec.defstruct("Other", [("options", msgspec.defstruct("Options", [("a", int)]))], tag=True)
     schema = msgspec.json.schema(msgspec.defstruct("Root", [("link", one | other)]))
