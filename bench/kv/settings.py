@@ -104,7 +104,7 @@ async def _time_changes(
 
 
 async def measure_change(count: int, changes: int) -> list[measures.Measure]:
-    """Return the median time from a write to the last acknowledgement for both systems, and their ratio."""
+    """Return the median time from a write to the last acknowledgement for Tiercast and two clients of etcd, with ratios."""
     systems.check_extra()
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
@@ -126,17 +126,21 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
                 await member.put((settings_program.FOLDER + name).encode(), value.encode())
             await client_group.connect(acks, member.port)
             await acks.watching.wait()
-            async with _programs(running, "etcd", count, member.port) as pids:
-                theirs = await _time_changes(f"etcd, {subject}", acks.change, member.pids, pids, changes)
+            result = list(ours)
+            for kind in ("etcd", "aetcd"):
+                async with _programs(running, kind, count, member.port) as pids:
+                    theirs = await _time_changes(f"{kind}, {subject}", acks.change, member.pids, pids, changes)
+                ratio = measures.Measure(
+                    bench="kv",
+                    case=f"tiercast against {kind}, {subject}",
+                    figure="last_ack_ratio",
+                    value=round(ours[0].value / theirs[0].value, 4),
+                    foreign=max(ours[0].foreign, theirs[0].foreign),
+                )
+                result += [*theirs, ratio]
         finally:
             await member.close()
-    ratio, foreign = round(ours[0].value / theirs[0].value, 4), max(ours[0].foreign, theirs[0].foreign)
-    case = f"tiercast against etcd, {subject}"
-    return [
-        *ours,
-        *theirs,
-        measures.Measure(bench="kv", case=case, figure="last_ack_ratio", value=ratio, foreign=foreign),
-    ]
+    return result
 
 
 async def measure_idle(count: int, store: str) -> list[measures.Measure]:

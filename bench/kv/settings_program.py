@@ -17,6 +17,7 @@ import tiercast
 
 HOST = "127.0.0.1"
 FOLDER, ACKS = "shop/", "acks/"
+_OWN_CONNECTION = {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
 
 
 @dataclasses.dataclass
@@ -42,9 +43,30 @@ async def _follow_keys(_port: int) -> object:
 
 
 async def _follow_etcd(port: int) -> object:
-    """Do the least that a program on etcd needs: decode the model after each event, and acknowledge with a put."""
-    options = {"grpc.use_local_subchannel_pool": 1, "grpc.enable_http_proxy": 0}
-    client, folder = importlib.import_module("aetcd").Client(HOST, port, options=options), FOLDER.encode()
+    """Decode the model after each event, and acknowledge with a put. As in `settings` and in etcd's blocking clients, a
+    thread waits for the events. It calls gRPC directly, without the wrappers of those clients.
+    """
+    grpc, rpc = importlib.import_module("grpc"), importlib.import_module("aetcd.rpc")
+    channel = grpc.insecure_channel(f"{HOST}:{port}", tuple(_OWN_CONNECTION.items()))
+    keys, folder = rpc.KVStub(channel), {"key": FOLDER.encode(), "range_end": FOLDER.encode()[:-1] + b"0"}
+    found = keys.Range(rpc.RangeRequest(**folder))
+    texts = {item.key.decode().removeprefix(FOLDER): item.value.decode() for item in found.kvs}
+    wanted = rpc.WatchCreateRequest(**folder, start_revision=found.header.revision + 1)
+    responses = rpc.WatchStub(channel).Watch(iter([rpc.WatchRequest(create_request=wanted)]))
+    next(responses)
+    own_key = f"{ACKS}{os.getpid()}/{id(channel)}".encode()
+
+    def follow() -> None:
+        for event in (event for response in responses for event in response.events):
+            keys.Put(rpc.PutRequest(key=own_key, value=_decode(texts, event.kv.key, event.kv.value)))
+
+    threading.Thread(target=follow, daemon=True).start()
+    return channel
+
+
+async def _follow_etcd_in_loop(port: int) -> object:
+    """Like `_follow_etcd`, but the programs of a process share an event loop, which separate programs could not."""
+    client, folder = importlib.import_module("aetcd").Client(HOST, port, options=_OWN_CONNECTION), FOLDER.encode()
     found = await client.get_prefix(folder)
     texts = {item.key.decode().removeprefix(FOLDER): item.value.decode() for item in found}
     watch = await client.watch_prefix(folder, start_revision=found.header.revision + 1)
@@ -52,13 +74,18 @@ async def _follow_etcd(port: int) -> object:
 
     async def follow() -> None:
         async for event in watch:
-            texts[event.kv.key.decode().removeprefix(FOLDER)] = event.kv.value.decode()
-            await client.put(own_key, b"%d" % msgspec.convert(texts, Shop, strict=False).price)
+            await client.put(own_key, _decode(texts, event.kv.key, event.kv.value))
 
     return asyncio.create_task(follow())
 
 
-KINDS = {"settings": _follow_settings, "watch": _follow_keys, "etcd": _follow_etcd}
+def _decode(texts: dict[str, str], key: bytes, value: bytes) -> bytes:
+    """Apply an event, and return the acknowledgement."""
+    texts[key.decode().removeprefix(FOLDER)] = value.decode()
+    return b"%d" % msgspec.convert(texts, Shop, strict=False).price
+
+
+KINDS = {"settings": _follow_settings, "watch": _follow_keys, "etcd": _follow_etcd, "aetcd": _follow_etcd_in_loop}
 
 
 async def _run(kind: str, count: int, port: int) -> None:
