@@ -104,7 +104,7 @@ async def _time_changes(
 
 
 async def measure_change(count: int, changes: int) -> list[measures.Measure]:
-    """Return the median time from a write to the last acknowledgement for Tiercast and two clients of etcd, with ratios."""
+    """Return the median time from a write to the last acknowledgement for each client, and the ratios."""
     systems.check_extra()
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")

@@ -41,7 +41,7 @@ export function settingsCard(prefix, isWritable, alert, reload) {
       if (!await asked(["This sets ", h("code", {}, name), " to ", code(value), " for every program that uses it."], "Change")) return;
       if (!await changeKey(key, item?.mod_revision ?? 0, { op: "put", value, lease: item?.lease })) throw { detail: "Somebody else has changed the key, so nothing was saved", hint: "Check the current value first." };
     }, reload);
-    const hasChooser = choices.length > 0 && (!item || choice !== null);
+    const hasChooser = choices.length > 0 && (!item || (choice !== null && !item.is_secret));
     const unset = () => quiet(!isStorable ? "From a secret or the environment" : setting.type.includes("object") ? "Unset, or in its subfolder" : "Unset");
     const edit = Object.assign(linkButton(item ? "Edit" : "Set", `${keyAddress(key)}?${item ? "edit" : "add"}`), { ariaLabel: `${item ? "Edit" : "Set"} ${key}` });
     return [h("div", { class: "setting" }, h(isStorable ? "a" : "span", { href: isStorable && keyAddress(key) }, h("code", {}, name)), setting.description && h("small", {}, setting.description)),

@@ -70,8 +70,8 @@ async def _summaries(
 
 
 def _is_secret(schemas: Sequence[checking.Folder], key: bytes) -> bool:
-    """An owned folder cannot store a secret, so only the document's schemas mask a value."""
-    return any(not one.owned and key.startswith(one.prefix) and one.holds_secret(key) for one in schemas)
+    """No value of an owned folder contains a secret, but the history of a `writeOnly` key may predate the schema."""
+    return any(key.startswith(one.prefix) and one.holds_secret(key, b"" if one.owned else None) for one in schemas)
 
 
 async def _describe(
@@ -101,12 +101,8 @@ async def _describe(
     return browsing.SchemaView(
         is_owned=schema.owned,
         published="" if not reached else "wholly" if all(reached) else "partly",
-        settings=tuple(_with_item(one, items.get(one.key)) for one in settings),
+        settings=tuple(msgspec.structs.replace(one, item=items.get(one.key)) for one in settings),
     )
-
-
-def _with_item(setting: browsing.Setting, item: browsing.KeySummary | None) -> browsing.Setting:
-    return msgspec.structs.replace(setting, item=item, choice=None if item and item.is_secret else setting.choice)
 
 
 async def _folders_and_keys(access: operations.Access, prefix: bytes) -> tuple[list[str], list[bytes]]:

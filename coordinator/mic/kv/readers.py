@@ -76,7 +76,7 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
         raise errors.BusyError(f"too many reports with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)")
     folder = key_access.full_prefix(key_access.decode_text(ack.prefix, ""))
     key_access.Rights(caller.person, ctx.master_domain).check_read(folder)
-    if not ack.prefix.startswith(key_names.ROOT):
+    if not ack.prefix.startswith("/"):
         ack = msgspec.structs.replace(ack, prefix=folder.decode())
     if not (ack.prefix.startswith(key_names.ROOT) and ack.prefix.endswith("/")):
         raise errors.UsageError(f"invalid folder {key_access.format_key(folder)!r}", hint="name a folder such as shop/")
