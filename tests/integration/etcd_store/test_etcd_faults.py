@@ -298,8 +298,10 @@ async def test_out_of_space_is_a_refusal_that_passes(tmp_path: pathlib.Path) -> 
 
 
 async def filled(store: port.Store) -> None:
-    for number in range(100):
-        await store.commit(put(b"/fill/%d" % number, bytes(200_000)))
+    session = await store.open_session()  # without a request id, the outcome of the last write may be unknown
+    for number in range(1, 101):
+        fill = (commands.put(b"/fill/%d" % number, bytes(200_000)),)
+        await store.commit(commands.Txn(success=fill, request=commands.RequestId(session, number)))
 
 
 async def test_a_watcher_that_never_reads_disturbs_nobody(store: port.Store) -> None:

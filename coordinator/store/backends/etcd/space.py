@@ -48,7 +48,7 @@ async def check_rejected(
     transactions that were queued when it reached its quota, and then reports the error for them too.
 
     `revision` is from before the transaction. `record` is the key for its result, which lasts as long as the key
-    `session`. Return the record if it exists. Otherwise raise `full`, or `UnknownOutcomeError` if there is any doubt.
+    `session`. Return the record if it exists. Otherwise raise `full`, or `UnknownOutcomeError` if that is uncertain.
     """
     is_unwritten = False
     reads = [transactions.range_request(key) for key in (record, session) if key]
