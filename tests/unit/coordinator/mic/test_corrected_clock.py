@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.mic.backup import export
-from coordinator.mic.problems import register
+from coordinator.mic.problems import of_system, register
 from coordinator.mic.state import kept_events, records
 from coordinator.mic.views import past_events
 from tests.support import mic_world
@@ -24,9 +24,12 @@ async def test_an_event_from_a_slow_clock_does_not_hide_the_events_before_it():
     assert [event.wall for event in found.events] == [now, now + 1]
 
 
-async def test_a_new_backup_replaces_one_that_is_dated_in_the_future(tmp_path):
+async def test_a_backup_that_is_dated_in_the_future_is_a_problem_until_the_next_one(tmp_path):
     async def snapshot(path):
         path.write_bytes(b"")
+
+    def list_problems():
+        return [one.severity for one in of_system.find_problems(served.ctx, None) if one.kind == problems.BACKUP]
 
     async def back_up():
         _, begun = await world.ask(served, Verb.BACKUP_BEGIN, backups.Begin())
@@ -38,7 +41,8 @@ async def test_a_new_backup_replaces_one_that_is_dated_in_the_future(tmp_path):
     served.ctx.component(export.Backups).last = backups.LastBackup(
         world.clock.wall() + JUMP_S, "ann", served.ctx.state.version
     )
-    assert await back_up() == world.clock.wall()
+    assert list_problems() == [problems.WARNING]
+    assert (await back_up(), list_problems()) == (world.clock.wall(), [])
 
 
 @pytest.mark.parametrize("is_observable", [True, False])
