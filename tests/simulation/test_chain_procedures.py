@@ -1,4 +1,4 @@
-"""The cluster can be repaired during each of its other procedures, and beside a release.
+"""The cluster can be repaired during each of its other procedures, and during a release.
 
 The first tier plays a few overlaps. The second tier plays every pair of procedures, at each moment of the first one.
 """
@@ -23,7 +23,7 @@ def overlap(first, moment, fault, second):
     return f"{chain}; overlap_procedures first={first} moment={moment} fault={fault} second={second}"
 
 
-def beside_release(release, step, coordinators=3, applications=0):
+def during_release(release, step, coordinators=3, applications=0):
     chain = f"chain coordinators={coordinators} applications={applications}"
     return f"{chain}; branch name=b1 servers=2 shops=2 signs={applications}; {RELEASES[release]}; {step}"
 
@@ -39,12 +39,12 @@ def test_a_member_that_is_lost_at_the_switchover_can_be_replaced_or_removed():
 
 
 def test_an_urgent_repair_passes_a_staged_release():
-    expect_promises_to_hold(beside_release("stages", "repair_beside_release procedure=replace_elsewhere"))
+    expect_promises_to_hold(during_release("stages", "repair_during_release procedure=replace_elsewhere"))
 
 
 def test_a_change_is_accepted_with_each_option_that_was_offered_for_it():
     step = "try_offered_options server=b1b"
-    expect_promises_to_hold(*(beside_release(one, step, 1, count) for count in (0, 1) for one in RELEASES))
+    expect_promises_to_hold(*(during_release(one, step, 1, count) for count in (0, 1) for one in RELEASES))
 
 
 @pytest.mark.extended
@@ -60,5 +60,5 @@ def test_the_hints_lead_to_a_complete_cluster_after_two_procedures_have_overlapp
 @pytest.mark.parametrize("applications", [0, 1])
 @pytest.mark.parametrize("release", RELEASES)
 def test_each_urgent_repair_passes_a_release(release, applications):
-    steps = (f"repair_beside_release procedure={one}" for one in procedures.REPAIRS)
-    expect_promises_to_hold(*(beside_release(release, step, applications=applications) for step in steps))
+    steps = (f"repair_during_release procedure={one}" for one in procedures.REPAIRS)
+    expect_promises_to_hold(*(during_release(release, step, applications=applications) for step in steps))

@@ -52,12 +52,11 @@ async def propose(
     """Plan the change to the document `requested`, concurrently with the rollout in progress."""
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pin_secrets(ctx, requested, change.rotations, caller.name)
-    record = ctx.state.latest_rollout.in_progress
+    record, restored = ctx.state.latest_rollout.in_progress, _restored_revision(ctx, change)
     if change.options.urgent and not (change.adopted or (record and record.migration)):
         requested = await planning.run_in_thread_if_large(requested, overtaking.with_former_site_names, ctx, requested)
     course = await _choose_course(ctx, caller, change, requested)
     document, merged = course.document, course.merged
-    restored = _restored_revision(ctx, change)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored, is_repair=change.repairs_now)
     rule_warnings = frozenset(change_plan.warnings)
     stopped_renames = await _stopped_renames(ctx, course, change_plan)

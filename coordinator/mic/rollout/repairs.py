@@ -1,6 +1,6 @@
 """Lets a repair pass the releases in progress. A repair changes only the coordinators and their addresses.
 
-Such a change is normally a migration, which cannot run beside a release. With `--urgent`, the store is copied first,
+Such a change is normally a migration, which cannot run during a release. With `--urgent`, the store is copied first,
 and the repair is then an ordinary urgent change, whose transaction also commits the move of the store.
 
 Invariant: the copy begins only after the change has passed every guard, because the copy hands out the CA's keys.

@@ -333,14 +333,18 @@ class Transaction:
                 )
             ),
         )
-        try:
-            member_changes = await members_prepare.commit_operations(ctx, expanded, is_repair=self.is_repair)
-        except members_prepare.CopyNeededError as needed:  # only the commit fails, so that a plan assumes the move
-            member_changes, self._needed_copy = (), needed
+        member_changes = await self._member_changes(expanded)
         self.operations += (*admissions.put_operations(tuple(assigned_admissions)), *pruned, *member_changes)
         self._moves_store = members_prepare.must_step_down(member_changes)
         self._removes_entry = self.caller is not None and _stops_entry_web_role(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace_id}: {record.message}".removesuffix(": ")
+
+    async def _member_changes(self, expanded: expansion.Expanded) -> tuple[commands.Operation, ...]:
+        try:
+            return await members_prepare.commit_operations(self.ctx, expanded, is_repair=self.is_repair)
+        except members_prepare.CopyNeededError as needed:  # only the commit fails, so that a plan assumes the move
+            self._needed_copy = needed
+            return ()
 
     def _rename_holds(self, sites: Mapping[names.SiteName, names.SiteName]) -> None:
         """Let the freezes and maintenance periods of renamed sites follow them to their new names."""

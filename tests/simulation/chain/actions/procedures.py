@@ -341,7 +341,7 @@ def overlap_procedures(world, first, moment, fault, second):
 
 
 @registry.action(weight=0, procedure=REPAIRS)
-def repair_beside_release(world, procedure):
+def repair_during_release(world, procedure):
     """With `--urgent`, the procedure passes the release, which keeps its state, and no shop restarts."""
 
     def releases():
