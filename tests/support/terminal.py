@@ -17,7 +17,7 @@ import msgspec
 from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers, problems
 from coordinator.cli import main, session
-from tests.support import builders, fake_mic
+from tests.support import builders, fake_mic, hints
 from tiercast import errors
 from tiercast.api import base, routes
 from tiercast.connection import api_client, contexts
@@ -156,6 +156,7 @@ class Terminal:
         shown = self._session(out, stderr, typed.encode() or stdin, terminal=bool(typed))
         with contextlib.redirect_stdout(out):  # click prints help itself
             code = main.run(words, shown)
+        hints.check(words, out.getvalue() + stderr.getvalue())
         return Done(code, out.getvalue(), stderr.getvalue())
 
     def written(self, *words: str) -> bytes:
