@@ -201,6 +201,19 @@ class Operator:
         self._expect(moment, _MOVE_MOMENTS)
         self._apply_address(self.subject, address)
 
+    def substitute(self):
+        """A server with another name takes over the roles of a lost one."""
+        self.lose(old := self.subject)
+        self.do(functools.partial(self._join, self._new_machine(new := "hq9", self._new_address())))
+        self.world.wait(2 * HELD_S)
+
+        def edit(wanted):
+            del wanted["servers"][old]
+            wanted["servers"][new] = {"interfaces": {"lan": self.world.servers[new].machine.addresses[0]}}
+            wanted["structure"]["hq"][new] = wanted["structure"]["hq"].pop(old)
+
+        self.apply(edit)
+
     def rejoin(self, moment=""):
         server = self.world.servers[self.subject]
 
@@ -308,7 +321,7 @@ class Operator:
 
 
 PROCEDURES = ("grow", "shrink", "change_address", "replace", "replace_elsewhere", "rejoin", "cancel")
-REPAIRS = ("replace_elsewhere", "grow", "shrink", "replace", "rejoin")
+REPAIRS = ("replace_elsewhere", "grow", "shrink", "replace", "rejoin", "substitute")
 
 
 @registry.action(weight=0, first=PROCEDURES, moment=MOMENTS, fault=FAULTS, second=PROCEDURES)
