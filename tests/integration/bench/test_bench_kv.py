@@ -8,7 +8,7 @@ import time
 import pytest
 
 from bench import measures, saved
-from bench.kv import load, local, python_client, restart, settings, systems
+from bench.kv import load, local, python_client, restart, systems
 from tests.support import installation
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -115,7 +115,8 @@ def test_both_systems_are_restarted_with_their_keys(monkeypatch) -> None:
 @pytest.mark.etcd
 @pytest.mark.system
 def test_a_change_of_settings_is_timed_until_all_programs_of_each_system_have_acknowledged_it() -> None:
-    found = asyncio.run(settings.measure_change(3, 2))
+    argv = (installation.command(), "bench", "kv", "--settings", "3", "--changes", "2", "-o", "json")
+    found = saved.of(subprocess.check_output(argv, text=True).splitlines(), "kv").figures
     times = {one.case.partition(",")[0]: one.value for one in found if one.figure == "last_ack_ms"}
     ratios = [one.value for one in found if one.figure == "last_ack_ratio"]
     assert ratios == [pytest.approx(times["tiercast"] / times[peer], rel=0.01) for peer in ("etcd", "aetcd")]
