@@ -2,6 +2,12 @@
 #
 #   openssl rand -hex 32 | kubectl create secret generic tiercast --from-file=members=/dev/stdin
 #   kubectl apply -f tiercast.yaml
+#
+# When `kubectl rollout status statefulset/tiercast` has finished, create an administrator and publish the CA. The
+# commands of the other manifests need both. The login lasts 12 hours, and applies only to this pod's volume.
+#
+#   kubectl exec -it tiercast-0 -- tiercast login
+#   kubectl exec tiercast-0 -- tiercast web --ca /dev/stdout | kubectl create configmap tiercast-ca --from-file=ca.pem=/dev/stdin
 apiVersion: v1
 kind: Service
 metadata:
@@ -90,14 +96,15 @@ spec:
           livenessProbe:                 # asks only this member's server agent, so a lost quorum restarts nothing
             exec: {command: [tiercast, server, status]}
             periodSeconds: 30
-            timeoutSeconds: 10
+            timeoutSeconds: 30           # a starved node is slow, and a restart would not help
             failureThreshold: 4
           readinessProbe:
             exec: {command: [tiercast, store, ready]}
             periodSeconds: 5
             timeoutSeconds: 10
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
+            requests: {cpu: 500m, memory: 1536Mi}      # holds a full store; the manual has a rule for less memory
+            limits: {memory: 1536Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

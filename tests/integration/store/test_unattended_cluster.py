@@ -3,6 +3,7 @@
 import contextlib
 import json
 import pathlib
+import re
 import secrets
 import shutil
 import signal
@@ -10,12 +11,16 @@ import subprocess
 
 import pytest
 
-from tests.support import conditions, installation, named_hosts
+from tests.support import conditions, installation, manifests, named_hosts
 from tests.support.named_hosts import name_of
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.timeout(1200)]
 ENTRYPOINT = pathlib.Path(__file__).parents[3] / "distribution/entrypoint.sh"
 WAIT_S = 240
+SERVICE = "tiercast.shop.svc"
+SERVICE_NAMES = ("tiercast", "tiercast.shop", SERVICE, f"{SERVICE}.cluster.local")
+PASSWORD = "correct horse battery\n"
+VOLUMES = ("ca", "token", "config", "data", "certificate", "passphrase", "backups", "archive")
 WRITER = """
 import select, sys, tiercast
 client, count = tiercast.Client(), 0
@@ -41,10 +46,27 @@ class Cluster:
             one.environment |= {
                 "TIERCAST_MEMBERS": ", ".join(name_of(member.name) for member in self.members),
                 "TIERCAST_MEMBERS_SECRET_FILE": str(network.folder / "secret"),
-                "TIERCAST_CLUSTER_ADDRESS": name_of("all"),
+                "TIERCAST_CLUSTER_ADDRESS": SERVICE,
                 "TIERCAST_CONTEXT_FILE": str(one.volume / "contexts.yaml"),
             }
-        network.publish(all=self.members)
+        network.publish()
+        self.volumes = {name: network.folder / "volumes" / name for name in VOLUMES}
+        for folder in self.volumes.values():
+            folder.mkdir(parents=True)
+
+    def open_service(self, member):
+        """Let the Service lead the client to a member, log in there, and publish the CA."""
+        (hosts := self.network.folder / "service").write_text(f"{member.address} {' '.join(SERVICE_NAMES)}\n")
+        self.client.shell(f"mount --bind {hosts} /etc/hosts")
+        member.tiercast("login", "ada", "--password-stdin", input=PASSWORD)
+        member.tiercast("web", "--ca", self.volumes["ca"] / "ca.pem")
+
+    def back_up(self, member):
+        (self.volumes["passphrase"] / "passphrase").write_text(secrets.token_hex(32) + "\n")
+        backup = manifests.Manifest("backup.yaml", self.volumes)
+        backup.prepare(member)
+        self.client.run(*backup.argv)
+        return self.volumes["backups"] / "latest"
 
     def start(self, *members):
         for one in members:
@@ -69,7 +91,7 @@ class Cluster:
                 one.volume.mkdir()
             one.plug_in(next(self._numbers))
         self.start(*members)
-        self.network.publish(all=self.members)
+        self.network.publish()
 
     def wait_for_log(self, member, text):
         conditions.until(lambda: text in member.log.read_text(), member.log.read_text, WAIT_S, pause_s=0.5)
@@ -87,7 +109,9 @@ def cluster(tmp_path):
     assert [path for path in files if result.secret.encode() in path.read_bytes()] == []
 
 
-def test_members_wait_for_each_other_and_the_first_rejoins_with_an_empty_volume(cluster):
+@pytest.mark.etcd
+@pytest.mark.prometheus
+def test_members_wait_for_each_other_rejoin_with_an_empty_volume_and_serve_the_example_manifests(cluster):
     c1, c2, c3 = cluster.members
     cluster.start(c2, c1)
     cluster.wait_for_log(c1, f"volume: {name_of('c3')}: it does not respond")
@@ -98,8 +122,61 @@ def test_members_wait_for_each_other_and_the_first_rejoins_with_an_empty_volume(
     c3.tiercast("kv", "put", "k", "kept")
     cluster.restart(c1, is_wiped=True)
     cluster.wait_until_ready(c1)
-    assert c1.tiercast("kv", "get", "k", "--server", f"https://{name_of('all')}:8443").stdout.strip() == "kept"
+    assert c1.tiercast("kv", "get", "k").stdout.strip() == "kept"
     assert cluster.count_creations() == 1
+
+    cluster.open_service(c1)
+    check_application(cluster, c1)
+    check_etcd_client(cluster, c1)
+    check_prometheus(cluster, c1)
+    assert cluster.back_up(c1).resolve().suffix == ".tcb"
+
+    worker = re.search(r"worker +mic.* pid (\d+)", c1.tiercast("server", "status").stdout)[1]
+    assert "lack of memory" not in c1.log.read_text()
+    c1.run("nsenter", f"--pid=/proc/{c1.process.pid}/ns/pid_for_children", "sh", "-c", f"kill -KILL {worker}")
+    cluster.wait_for_log(c1, "lack of memory")
+    c2.stop(signal.SIGKILL)
+    c3.stop(signal.SIGKILL)
+    cluster.wait_for_log(c1, "a majority of the store's members is not responding")
+
+
+def check_application(cluster, member):
+    app = manifests.Manifest("app.yaml", cluster.volumes, {"/dev/shm/started": cluster.volumes["data"] / "started"})
+    token = app.prepare(member)
+    with cluster.client.spawn(*app.argv, stdout=subprocess.PIPE) as program:
+        try:
+            assert program.stdout.readline() == "Shop(colour='green')\n"
+            member.tiercast("kv", "put", "shop/colour", "red")
+            assert program.stdout.readline() == "Shop(colour='red')\n"
+        finally:
+            program.terminate()
+    variables = f"TIERCAST_TOKEN={token}", f"TIERCAST_CA={cluster.volumes['ca']}/ca.pem"
+    for name in SERVICE_NAMES:
+        get = "tiercast", "kv", "get", "shop/colour", "--server", f"https://{name}:8443"
+        assert cluster.client.run("env", *variables, *get).stdout.strip() == "red"
+
+
+def check_etcd_client(cluster, member):
+    etcd = manifests.Manifest("etcd-client.yaml", cluster.volumes, {"/dev/shm/etcd": cluster.volumes["certificate"]})
+    etcd.prepare(member)
+    for name in SERVICE_NAMES:
+        argv = (word.replace("//tiercast:", f"//{name}:") for word in etcd.argv)
+        cluster.client.run(*argv, "--dial-timeout=60s", "--command-timeout=60s")
+    assert member.tiercast("kv", "get", "greeting").stdout.strip() == "hello"
+
+
+def check_prometheus(cluster, member):
+    prometheus = manifests.Manifest("prometheus.yaml", cluster.volumes, {"15s": "1s"})
+    (cluster.volumes["token"] / "token").write_text(prometheus.prepare(member))
+    (cluster.volumes["config"] / "prometheus.yml").write_text(prometheus.documents[0]["data"]["prometheus.yml"])
+    query = "promtool", "query", "instant", "http://127.0.0.1:9090", "sum(up)"
+    with cluster.client.spawn(*prometheus.argv) as program:
+        try:
+            conditions.until(
+                lambda: "=> 4 " in cluster.client.run(*query, check=False).stdout, "four targets", WAIT_S, pause_s=1
+            )
+        finally:
+            program.terminate()
 
 
 @pytest.mark.alone  # the lock expires in real time
@@ -127,7 +204,7 @@ def parked_and_online(member):
 
 
 @pytest.mark.extended
-def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_the_store(cluster):
+def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_or_restores_the_store(cluster):
     c1, c2, c3 = cluster.members
     cluster.start(c1, c2, c3)
     cluster.wait_until_ready(c1, c2, c3)
@@ -139,13 +216,38 @@ def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_t
     assert c3.tiercast("store", "ready", check=False).returncode == 1
 
     c3.stop()
-    assert "next: start this member's container" in c3.tiercast("store", "recover", "--yes").stderr
-    cluster.start(c3)
-    conditions.until(lambda: not c3.tiercast("kv", "get", "k", check=False).returncode, "keys", WAIT_S, pause_s=1)
-    cluster.wait_for_log(c1, "tiercast apply --remove-coordinators c1,c2 --strand c1,c2")
-    c3.tiercast("apply", "--remove-coordinators", "c1,c2", "--strand", "c1,c2", "--yes")
-    conditions.until(lambda: parked_and_online(c3) == {"c1", "c2"}, c1.log.read_text, WAIT_S, pause_s=1)
-    c3.tiercast("apply", "--add-coordinators", f"c1={name_of('c1')},c2={name_of('c2')}", "--yes")
-    cluster.wait_until_ready(c1, c2, c3)
-    assert c1.tiercast("kv", "get", "k").stdout.strip() == "kept"
+    recover = manifests.Manifest("recover.yaml", {"data": c3.volume})
+    assert "next: start this member's container" in c3.run(*recover.argv).stderr
+    add_empty_members(cluster, c3)
+
+    cluster.open_service(c3)
+    shutil.copy(cluster.back_up(c3), archive := cluster.volumes["archive"] / "backup.tcb")
+    report = c3.tiercast("backup", "verify", archive, "--passphrase-file", cluster.volumes["passphrase"] / "passphrase")
+    (owner,) = (one for one in cluster.members if f"keys of {one.name} " in report.stdout)
+    for one in cluster.members:
+        one.stop()
+        shutil.rmtree(one.volume)
+        one.volume.mkdir()
+        one.environment["TIERCAST_CLUSTER_ADDRESS"] = "tiercast.other.svc"
+    texts = {"tiercast-N": owner.name, "tiercast-members.$(NAMESPACE).svc": named_hosts.DOMAIN}
+    owner.run(*manifests.Manifest("restore.yaml", cluster.volumes, texts).argv)
+    cluster.start(*(one for one in cluster.members if one is not owner))
+    add_empty_members(cluster, owner, "ada")
+    cluster.wait_for_log(owner, "TIERCAST_CLUSTER_ADDRESS is ignored")
     assert cluster.count_creations() == 1
+
+
+def add_empty_members(cluster, kept, account=""):
+    empty = [one for one in cluster.members if one is not kept]
+    names = ",".join(one.name for one in empty)
+    cluster.start(kept)
+    request = ("login", account, "--password-stdin") if account else ("kv", "get", "k")
+    conditions.until(
+        lambda: not kept.tiercast(*request, input=PASSWORD, check=False).returncode, "a response", WAIT_S, pause_s=1
+    )
+    cluster.wait_for_log(empty[0], f"tiercast apply --remove-coordinators {names} --strand {names}")
+    kept.tiercast("apply", "--remove-coordinators", names, "--strand", names, "--yes")
+    conditions.until(lambda: parked_and_online(kept) == {*names.split(",")}, empty[0].log.read_text, WAIT_S, pause_s=1)
+    kept.tiercast("apply", "--add-coordinators", ",".join(f"{one.name}={name_of(one.name)}" for one in empty), "--yes")
+    cluster.wait_until_ready(*cluster.members)
+    assert empty[0].tiercast("kv", "get", "k").stdout.strip() == "kept"

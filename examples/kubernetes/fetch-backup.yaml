@@ -1,0 +1,32 @@
+# A pod for copying the latest archive of backup.yaml to your machine. `backup verify` names the member
+# whose keys it has, which a restore needs.
+#
+#   kubectl apply -f fetch-backup.yaml
+#   kubectl wait pod/tiercast-fetch --for condition=Ready --timeout 5m
+#   kubectl exec tiercast-fetch -- cat /backups/latest > backup.tcb
+#   kubectl exec -i tiercast-fetch -- tiercast backup verify /backups/latest --passphrase-file - < passphrase
+#   kubectl delete pod tiercast-fetch --now
+apiVersion: v1
+kind: Pod
+metadata:
+  name: tiercast-fetch
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: fetch
+      image: registry.example/tiercast:0.10.0
+      command: [sleep, "3600"]
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      volumeMounts:
+        - {name: backups, mountPath: /backups}
+  volumes:
+    - {name: backups, persistentVolumeClaim: {claimName: tiercast-backups}}

@@ -1,0 +1,35 @@
+# Recovers the store after the loss of two volumes. Set MEMBER to the pod that still has its volume.
+#
+#   kubectl scale statefulset tiercast --replicas 0
+#   kubectl wait pod -l app.kubernetes.io/name=tiercast --for delete --timeout 5m
+#   sed "s/tiercast-N/$MEMBER/" recover.yaml | kubectl apply -f -
+#   kubectl wait pod/tiercast-recover --for jsonpath={.status.phase}=Succeeded --timeout 5m
+#   kubectl logs tiercast-recover
+#   kubectl delete pod tiercast-recover
+#   kubectl scale statefulset tiercast --replicas 3
+#
+# Then log in and add the other members, as the manual's page "Run a cluster in containers" describes.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: tiercast-recover
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: recover
+      image: registry.example/tiercast:0.10.0
+      args: [tiercast, store, recover, --yes]
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/tiercast}
+  volumes:
+    - {name: data, persistentVolumeClaim: {claimName: data-tiercast-N}}
