@@ -48,7 +48,10 @@ spec:
               pathlib.Path("/dev/shm/started").touch()
               signal.pause()
           env:
-            - {name: TIERCAST_SERVER, value: "https://tiercast:8443"}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - {name: TIERCAST_SERVER, value: "https://tiercast.$(NAMESPACE).svc:8443"}
             - {name: TIERCAST_CA, value: /etc/tiercast/ca.pem}
             - name: TIERCAST_TOKEN
               valueFrom:

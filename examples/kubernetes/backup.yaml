@@ -59,7 +59,10 @@ spec:
                   ln -sf "$archive" latest
                   find . -maxdepth 1 -name '*.tcb' -mtime +13 -exec rm {} +
               env:
-                - {name: TIERCAST_SERVER, value: "https://tiercast:8443"}
+                - name: NAMESPACE
+                  valueFrom:
+                    fieldRef: {fieldPath: metadata.namespace}
+                - {name: TIERCAST_SERVER, value: "https://tiercast.$(NAMESPACE).svc:8443"}
                 - {name: TIERCAST_CA, value: /etc/tiercast/ca.pem}
                 - name: TIERCAST_TOKEN
                   valueFrom:

@@ -30,7 +30,10 @@ spec:
       image: registry.example/etcd:3.5
       command: [etcdctl, put, greeting, hello]
       env:
-        - {name: ETCDCTL_ENDPOINTS, value: "https://tiercast:2379"}
+        - name: NAMESPACE
+          valueFrom:
+            fieldRef: {fieldPath: metadata.namespace}
+        - {name: ETCDCTL_ENDPOINTS, value: "https://tiercast.$(NAMESPACE).svc:2379"}
         - {name: ETCDCTL_CACERT, value: /etc/tiercast/ca.pem}
         - {name: ETCDCTL_CERT, value: /etc/tiercast/cert.pem}
         - {name: ETCDCTL_KEY, value: /etc/tiercast/key.pem}

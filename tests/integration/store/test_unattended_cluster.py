@@ -160,7 +160,7 @@ def check_etcd_client(cluster, member):
     etcd = manifests.Manifest("etcd-client.yaml", cluster.volumes, {"/dev/shm/etcd": cluster.volumes["certificate"]})
     etcd.prepare(member)
     for name in SERVICE_NAMES:
-        argv = (word.replace("//tiercast:", f"//{name}:") for word in etcd.argv)
+        argv = (word.replace(f"//{SERVICE}:", f"//{name}:") for word in etcd.argv)
         cluster.client.run(*argv, "--dial-timeout=60s", "--command-timeout=60s")
     assert member.tiercast("kv", "get", "greeting").stdout.strip() == "hello"
 
