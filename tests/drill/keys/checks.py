@@ -156,3 +156,18 @@ def grown_store(before, after, faults):
         for noun, limit in allowed.items()
         if after[noun] > limit
     ]
+
+
+def false_successes(stamps, successes, uses):
+    """Find each `kv apply --wait` that succeeded while a program still used older settings.
+
+    `stamps` names the versions of the settings, in the order of their writes. A success is a stamp, the time at which
+    the command had exited, and its output. A use is a program, a time at which it still had a stamp, and that stamp.
+    """
+    order = {stamp: number for number, stamp in enumerate(stamps)}
+    return [
+        f"{program} still used {used} {until - exited_at:.1f} s after `kv apply --wait` had confirmed {stamp}: {output}"
+        for stamp, exited_at, output in successes
+        for program, until, used in uses
+        if until > exited_at and order[used] < order[stamp]
+    ]

@@ -4,6 +4,7 @@ Invariant: no check depends on speed. The drill waits for each state, and plays 
 """
 
 import collections
+import contextlib
 import json
 import math
 import pathlib
@@ -27,6 +28,8 @@ LIST_GRACE_S = 20.0
 REVERTED = "settings/0"
 SHORT_COMMANDS = ("kill the coordinator", "cut off the coordinator")
 """A short drill writes a typo and rewinds a folder only after these faults, because each command starts a process."""
+SHORT_DEPLOYMENT = "kill the coordinator"
+"""A short drill runs `kv apply --wait` only during this fault, because the command takes 30 s after a failover."""
 SHORT_PAUSE_S = 1.0
 """In a short drill, a workload pauses for up to this time between rounds. Otherwise the programs occupy two cores."""
 SHOWN = 3  # violations of one check
@@ -74,7 +77,10 @@ class Drill:
             for balancer in self.balancers:
                 balancer.close()
         self._check_requests()
-        self.violations += self.readers.violations() if self.readers else []
+        if self.readers:
+            self.violations += self.readers.violations()
+            self.counts.update({"confirmed applies": len(self.readers.successes)})
+            self.counts.update({"rejected applies": self.readers.rejections})
         for file in self.folder.glob("*.status"):
             self.violations += json.loads(file.read_bytes())["violations"]
 
@@ -97,6 +103,7 @@ class Drill:
             balancer.start()
         if self.readers:
             self.readers.start()
+            self.readers.follow("start")
         self._wait_for_recovery("start")
         for balancer in self.balancers:
             balancer.open()
@@ -143,8 +150,6 @@ class Drill:
         system.wait(system.is_whole, "all servers are ready")
         for balancer in self.balancers:
             system.wait(lambda one=balancer: one.serves(stamp), f"{balancer.name} has the new key and both shops")
-        if self.readers:
-            self.readers.follow(stamp)
 
         def stuck():
             return [workload for workload, count in self._rounds().items() if count <= before.get(workload, 0)]
@@ -152,6 +157,7 @@ class Drill:
         system.wait(lambda: not stuck(), lambda: f"these workloads finish a round: {stuck()}")
 
     def _inject_faults(self, seconds):
+        applied = rewinds.Folder(self.system) if self.system.has_schemas else None
         rng, end = random.Random(self.seed), time.monotonic() + seconds
         chosen = faults.FAULTS if self.is_short else faults.FAULTS | faults.PROCEDURES
         while True:
@@ -162,14 +168,18 @@ class Drill:
                 stamp = f"fault{len(self.outages)}"
                 self.system.write_document(stamp)
                 runs_commands = self.system.has_schemas and (not self.is_short or name in SHORT_COMMANDS)
-                folder = rewinds.apply(self.system, stamp) if runs_commands else None
-                self.outages.append([name, time.monotonic(), float("inf")])
-                chosen[name](self.system, rng)
-                self._wait_for_recovery(stamp)
-                self.outages[-1][2] = time.monotonic()
+                folder = applied.apply(stamp) if runs_commands else None
+                deploys = self.system.has_owned_folders and (not self.is_short or name == SHORT_DEPLOYMENT)
+                with self.readers.deploying() if deploys else contextlib.nullcontext():
+                    self.outages.append([name, time.monotonic(), float("inf")])
+                    chosen[name](self.system, rng)
+                    self._wait_for_recovery(stamp)
+                    self.outages[-1][2] = time.monotonic()
+                if self.readers:
+                    self.readers.follow(stamp)
                 self.counts["faults"] += 1
                 if runs_commands:
-                    self.violations += schemas.write_typo(self.system) + rewinds.rewind(self.system, folder)
+                    self.violations += schemas.write_typo(self.system) + applied.rewind(stamp, folder)
 
     def _count_processes(self):
         pids = {(role.rstrip("0123"), server): pid for (role, server), pid in self.system.find_processes().items()}

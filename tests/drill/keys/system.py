@@ -43,6 +43,8 @@ class System(outage_system.System):
     is_current = True
     has_schemas = True
     """False for release 0.7.0, which rejects `stop.delay` and `keys.history`, and cannot confirm every restart."""
+    has_owned_folders = True
+    """False for the releases up to 0.9.0, whose programs acknowledge no settings either."""
     keeps_etcd_streams = True
     """False for the releases up to 0.8.0, whose standbys close their connections in a failover."""
 

@@ -6,6 +6,7 @@ with a TTL.
 """
 
 import contextlib
+import dataclasses
 import fcntl
 import inspect
 import os
@@ -237,6 +238,13 @@ async def close_watches(program):
     client.close()
 
 
+@dataclasses.dataclass
+class Flags:
+    blocking: str = ""
+    asyncio: str = ""
+    stamp: str = ""
+
+
 async def publish(program):
     """Write a published key, and read it from the local server."""
     local, key, value = program.local, f"flags/{program.name}", uuid.uuid4().hex
@@ -253,6 +261,10 @@ async def publish(program):
                 assert (event.previous and event.previous.text) == known, f"{event} does not follow {known}"
             known = event.item.text
     assert [item.text for item in (await program.result(local.read(key, prefix=True))).items] == [value]
+    if hasattr(local, "settings"):
+        settings = await program.result(local.settings("flags/", Flags))
+        settings.close()
+        assert getattr(settings.current, program.name) == value, f"the local settings {settings.current} lack {value}"
 
 
 async def send_entries(program):

@@ -27,4 +27,5 @@ def test_keys_locks_and_watches_keep_their_guarantees_through_every_fault(tmp_pa
     counts = json.loads(report.read_text())["counts"]
     assert counts["faults"] >= len(played)
     assert all(counts[name] for name in ("operations on registers", "holds", "watched changes", "requests to nginx"))
+    assert counts["confirmed applies"] >= counts["rejected applies"] > 0
     assert counts["compared histories"] > 10
