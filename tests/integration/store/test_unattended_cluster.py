@@ -250,4 +250,6 @@ def add_empty_members(cluster, kept, account=""):
     conditions.until(lambda: parked_and_online(kept) == {*names.split(",")}, empty[0].log.read_text, WAIT_S, pause_s=1)
     kept.tiercast("apply", "--add-coordinators", ",".join(f"{one.name}={name_of(one.name)}" for one in empty), "--yes")
     cluster.wait_until_ready(*cluster.members)
-    assert empty[0].tiercast("kv", "get", "k").stdout.strip() == "kept"
+    assert (
+        kept.tiercast("kv", "get", "k", "--server", f"https://{name_of(empty[0].name)}:8443").stdout.strip() == "kept"
+    )
