@@ -21,7 +21,7 @@ _BY_PACKAGE = {
     ),
     "json": ("", ".decoder", ".encoder", ".scanner"),
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
-    "coordinator.": ("role",),
+    "coordinator.": ("program", "role"),
     "coordinator.cli.": ("line_breaks", "polling", "rollout_wait"),
     "coordinator.cli.commands.keys.": ("kv_lock", "kv_schemas", "user_command", "watchdog"),
     "coordinator.cli.output.": ("application_text",),

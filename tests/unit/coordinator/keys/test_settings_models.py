@@ -212,7 +212,7 @@ def test_a_key_that_discards_a_nested_default_draws_a_warning(model):
     assert folders.load(model, {"pool/size": "2", "pool/idle": "0"})[1] == folders.load(model, {})[1] == []
 
 
-def test_a_text_that_looks_like_another_type_draws_a_warning():
+def test_a_text_that_spells_another_type_draws_a_warning():
     model = dataclasses.make_dataclass("M", [("options", dict[str, Any]), ("name", str)])
     texts = {"options/debug": "false", "options/hosts": '["a"]', "options/mode": "fast", "name": "null"}
     untyped, null = folders.load(model, texts)[1]
