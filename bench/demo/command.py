@@ -36,8 +36,8 @@ INTERRUPTED = 130
 )
 @click.option("-v", "--verbose", is_flag=True, help="Also print each edit, the plan, and all measurements.")
 def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
-    """Run a demo system on this machine, with two sites of three servers each. The demo applies changes,
-    disconnects one site, and lets that site catch up.
+    """Run a demo system on this machine, with two sites of three servers each. The demo changes programs and
+    settings, disconnects one site, and lets that site catch up. It also shows a program that rejects a setting.
 
     The demo keeps all its files in one temporary directory, and removes that directory at the end. The command
     exits with code 0 only if every check succeeded.

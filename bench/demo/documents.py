@@ -107,6 +107,8 @@ CHANGE = Edition(
         # start: webc3 is new, on c1 beside the coordinator
         Edit("  webc2: {like: web}\n", "  webc2: {like: web}\n  webc3: {like: web}\n"),
         Edit("[icc1, greetc1]", "[icc1, webc3, greetc1]"),
+        # every server stores a copy of the shop's settings
+        Edit("schema: tiercast/2\n", "schema: tiercast/2\nkeys: {publish: [shop/]}\n"),
     ),
     _CHANGED,
 )

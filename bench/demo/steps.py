@@ -5,7 +5,7 @@ import subprocess
 import time
 from typing import Any
 
-from bench.demo import addresses, cleanup, documents, engine, observe, role_changes, story
+from bench.demo import addresses, cleanup, documents, engine, observe, role_changes, settings, story
 from bench.demo.observe import UnseenError
 from tiercast.common import limits
 
@@ -212,4 +212,7 @@ def stop(position: story.Story) -> None:
         position.show.seen("every server agent exited with code 0, and no process is left")
 
 
-STEPS = (begin, join, example, change, cut, without_north, come_back)
+STEPS = (
+    begin, join, example, change, settings.publish, cut, without_north, settings.change_without_north, come_back,
+    settings.reach_north, settings.reject,
+)  # fmt: skip

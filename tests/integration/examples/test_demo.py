@@ -69,6 +69,8 @@ def test_ctrl_c_in_the_middle_leaves_nothing(temporary: pathlib.Path) -> None:
 def test_the_demo_shows_every_step_prints_the_commands_and_stops_cleanly(temporary: pathlib.Path) -> None:
     running = started(temporary, "--keep")
     text = read_until(running, "curl ")
+    assert "n2 has caught up with the price 12" in text
+    assert re.search(r"rejected by shop on .*, which keeps revision \d+: .*pool_size must be below 100", text), text
     context = re.search(r"export TIERCAST_CONTEXT_FILE=(\S+)", text)
     assert context is not None, text
     command = str(installation.command())
