@@ -28,6 +28,7 @@ from tests.released import (
     check_0_6,
     check_0_7,
     check_0_8,
+    check_0_9,
     etcd,
     fixture,
     records,
@@ -36,8 +37,10 @@ from tests.released import (
 )
 
 SHOWN = 12
-NEEDING_ROOT = (check_0_7.NAME, "volume")
-"""The first runs a program as another user. The second listens on fixed ports of every address of its network."""
+NEEDING_ROOT = (check_0_7.NAME, "volume", "volumes")
+"""The first runs a program as another user. The second listens on fixed ports of every address of its network. The
+third creates namespaces.
+"""
 PARTS = {
     releases.V0_1.commit: check_0_1.parts,
     releases.V0_2.commit: check_0_2.parts,
@@ -47,6 +50,7 @@ PARTS = {
     releases.V0_6.commit: check_0_6.parts,
     releases.V0_7.commit: check_0_7.parts,
     releases.V0_8.commit: check_0_8.parts,
+    releases.V0_9.commit: check_0_9.parts,
 }
 
 

@@ -25,7 +25,7 @@ def relocate(root: pathlib.Path, old: str, new: str) -> None:
     """Replace a text in the servers' notes about their programs and their clock, and in the links to their data.
     Some notes hold paths in hexadecimal.
     """
-    patterns = ("*/clock", "*/jobs/**/*", "*/nodes/**/*", "*/state/*/files/.*")
+    patterns = ("*/clock", "*/jobs/**/*", "*/nodes/**/*", "*/run/members.json", "*/state/*/files/.*")
     for path in (one for pattern in patterns for one in root.glob(pattern) if one.is_file()):
         content = path.read_bytes()
         for before, after in ((old, new), (old.encode().hex(), new.encode().hex())):

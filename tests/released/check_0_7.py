@@ -22,19 +22,25 @@ SESSION = f"session:{'07' * 16}"
 LOCK = "migration"
 
 
-def post(running: system.System, operation: str, body: dict[str, Any], *, token: str = "", key: str = "") -> Any:
-    """Send a request for keys with an optional idempotency key. Return the response, or the status of an error."""
+def send(running: system.System, path: str, body: bytes | None = None, *, token: str = "", key: str = "") -> bytes:
+    """Send a request to the first server of the current context, and return the body of the response."""
     contexts = json.loads((running.root / "contexts.yaml").read_bytes())
     context = contexts["contexts"][contexts["current"]]
     server = context["server"] if isinstance(context["server"], str) else context["server"][0]
     headers = {"Authorization": f"Bearer {token or context['token']}", "Content-Type": "application/json"}
     headers |= {"Idempotency-Key": key} if key else {}
-    request = urllib.request.Request(f"{server}/api/admin/v1/kv/{operation}", json.dumps(body).encode(), headers)
+    request = urllib.request.Request(f"{server}{path}", body, headers)
     tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=context["ca"]))
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
+    with opener.open(request, timeout=system.COMMAND_S) as response:
+        return response.read()
+
+
+def post(running: system.System, operation: str, body: dict[str, Any], *, token: str = "", key: str = "") -> Any:
+    """Send a request for keys with an optional idempotency key. Return the response, or the status of an error."""
+    path = f"/api/admin/v1/kv/{operation}"
     try:
-        with opener.open(request, timeout=system.COMMAND_S) as response:
-            return json.load(response)
+        return json.loads(send(running, path, json.dumps(body).encode(), token=token, key=key))
     except urllib.error.HTTPError as error:
         with error:
             return {"status": error.code}

@@ -20,7 +20,6 @@ from typing import Any
 
 from tests.released import check_0_1, check_0_2, check_0_3, check_0_4, check_0_5, check_0_7, fixture, releases, system
 
-CLIENT_WHEEL = releases.V0_8.folder / "tiercast_client-0.8.0-py3-none-any.whl"
 APPLICATION = releases.HERE / "application_0_8.py"
 ENTRY_POINT = releases.HERE.parents[1] / "distribution" / "entrypoint.sh"
 ENDED_HISTORY_S = 29 * check_0_3.DAY_S
@@ -35,7 +34,7 @@ def relocate(check: fixture.Check) -> None:
         check_0_5.relocate(root, check_0_5.NEUTRAL_ROOT, str(check.system.root))
 
 
-def _read_history(running: system.System, *words: str, **options: Any) -> list[Any]:
+def read_history(running: system.System, *words: str, **options: Any) -> list[Any]:
     return running.ask("kv", "history", *words, codes=(0, 1), **options)["entries"]
 
 
@@ -73,7 +72,7 @@ def compare_histories(check: fixture.Check) -> None:
     running, manifest = check.system, check.manifest
     ended = manifest["ending"] if time.time() < manifest["made"] + ENDED_HISTORY_S else {}
     for key, entries in (manifest["histories"] | ended | {"app/purged": []}).items():
-        check.same(entries, _read_history(running, key), f"the history of {key}")
+        check.same(entries, read_history(running, key), f"the history of {key}")
     check.same(1, running.run("kv", "get", "app/purged").code, "exit code for the purged key")
 
 
@@ -90,7 +89,7 @@ def enter_semaphore(check: fixture.Check) -> None:
     check.same(6, enter("--limit", 2, "--timeout", "5s"), "exit code after one client has left")
     running.do("kv", "lease", "revoke", queue[1]["lease"])
     check.same(0, enter("--limit", 2), "exit code after two clients have left")
-    check.same([], _read_history(running, "pool/", "--prefix"), "the history of the semaphore's keys")
+    check.same([], read_history(running, "pool/", "--prefix"), "the history of the semaphore's keys")
 
 
 def continue_histories(check: fixture.Check) -> None:
@@ -98,7 +97,7 @@ def continue_histories(check: fixture.Check) -> None:
     running, histories = check.system, check.manifest["histories"]
     running.do("kv", "revert", "app/busy")
     expected = [{"value": histories["app/busy"][1]["value"], "account": "ada"}, *histories["app/busy"][:19]]
-    check.same(expected, _read_history(running, "app/busy")[:20], "the history after a revert")
+    check.same(expected, read_history(running, "app/busy")[:20], "the history after a revert")
     running.do("kv", "put", "app/banner", "permanent")
     system.until(lambda: histories["app/banner"][0]["lease"] not in _list_leases(running), "the banner's lease ends")
 
@@ -109,7 +108,7 @@ def expire_key(check: fixture.Check) -> None:
     stored = next(item for item in check.found["keys"] if item["key"] == EXPIRING_KEY)
     system.until(lambda: running.run("kv", "get", EXPIRING_KEY).code == 1, "the key expires", pause_s=2)
     put = {"type": "put", "value": stored["value"], "revision": stored["mod_revision"], "lease": stored["lease"]}
-    check.same([{"type": "expire"}, put], _read_history(running, EXPIRING_KEY), "the history of the expired key")
+    check.same([{"type": "expire"}, put], read_history(running, EXPIRING_KEY), "the history of the expired key")
 
 
 def restore_histories(check: fixture.Check) -> None:
@@ -191,7 +190,7 @@ def lose_coordinator(check: fixture.Check) -> None:
 # --- dev --------------------------------------------------------------------------------------------------------------
 
 
-def _with_program_on_path(running: system.System) -> dict[str, str]:
+def with_program_on_path(running: system.System) -> dict[str, str]:
     folder = pathlib.Path(running.program_of()).parent
     return running.environment | {"PATH": f"{folder}{os.pathsep}{running.environment['PATH']}"}
 
@@ -214,27 +213,35 @@ def reuse_development_server(check: fixture.Check) -> None:
     with _development_server(running) as variables:
         relative = {name: value.removeprefix(f"{running.root}/") for name, value in variables.items()}
         check.same(check.manifest["variables"], relative, "the variables")
-        history = _read_history(running, "app/colour", environment=variables)
+        history = read_history(running, "app/colour", environment=variables)
         check.same(check.manifest["histories"]["app/colour"], history, "the history")
         value = check_0_2.read_with_etcd_api(variables["ETCDCTL_ENDPOINTS"], running.root / "data/client", "app/colour")
         check.same("blue", value, "the key through the etcd API")
     running.do("store", "check", "--dir", "data/server")
 
 
-def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.8.0, both with the released client and with the current one."""
-    running = check.system
+def run_with_both_clients(running: system.System, release: releases.Release, *words: object) -> dict[str, Any]:
+    """Run a Python program with the client of a release and with the current one. Return the JSON that each prints."""
     python, packages = system.python_of(running.program_of()), running.root / "packages"
-    with zipfile.ZipFile(CLIENT_WHEEL) as wheel:
-        wheel.extractall(packages)
-    msgspec = subprocess.check_output([python, "-c", "import msgspec; print(*msgspec.__path__)"], text=True)
-    (packages / "msgspec").symlink_to(msgspec.strip())
+    if not packages.exists():
+        with zipfile.ZipFile(release.folder / f"tiercast_client-{release}-py3-none-any.whl") as wheel:
+            wheel.extractall(packages)
+        msgspec = subprocess.check_output([python, "-c", "import msgspec; print(*msgspec.__path__)"], text=True)
+        (packages / "msgspec").symlink_to(msgspec.strip())
+    printed = {}
     for client, flags, variables in (("released", "-SP", {"PYTHONPATH": str(packages)}), ("current", "-P", {})):
-        environment = _with_program_on_path(running) | variables
-        ran = subprocess.run([python, flags, APPLICATION], env=environment, capture_output=True, text=True, check=False)
+        command, environment = [python, flags, *map(str, words)], with_program_on_path(running) | variables
+        ran = subprocess.run(command, env=environment, cwd=running.root, capture_output=True, text=True, check=False)
         if ran.returncode:
             raise system.WrongError(f"the program has failed with the {client} client: {ran.stderr[-500:]}")
-        check.same(check.manifest["application"], json.loads(ran.stdout), f"with the {client} client")
+        printed[client] = json.loads(ran.stdout)
+    return printed
+
+
+def run_application(check: fixture.Check) -> None:
+    """A program sees what it saw with 0.8.0, both with the released client and with the current one."""
+    for client, seen in run_with_both_clients(check.system, releases.V0_8, APPLICATION).items():
+        check.same(check.manifest["application"], seen, f"with the {client} client")
 
 
 # --- volume -----------------------------------------------------------------------------------------------------------
@@ -242,7 +249,7 @@ def run_application(check: fixture.Check) -> None:
 
 def _start_entry_point(running: system.System) -> None:
     """Start what the image starts, without a container."""
-    running.environment = _with_program_on_path(running) | {
+    running.environment = with_program_on_path(running) | {
         "TIERCAST_DIR": str(running.directory("volume")),
         "TIERCAST_CONTEXT_FILE": str(running.directory("volume") / "contexts.yaml"),
         "TIERCAST_APP_DIR": str(running.root / "app"),

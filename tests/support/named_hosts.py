@@ -11,8 +11,8 @@ from tests.support import conditions, installation
 DOMAIN, DNS = "lan.test", "10.7.0.1"
 
 
-def name_of(machine):
-    return f"{machine}.{DOMAIN}"
+def name_of(machine, domain=DOMAIN):
+    return f"{machine}.{domain}"
 
 
 class _Namespaces:
@@ -116,7 +116,8 @@ class Machine:
 class Network:
     """The switch, the DNS server and the machines."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, domain=DOMAIN):
+        self._domain = domain
         self.folder, self.switch, self._machines = folder, _Namespaces(), []
         (folder / "resolv.conf").write_text(f"nameserver {DNS}\n")
         (folder / "hosts").touch()
@@ -147,7 +148,8 @@ class Network:
         """Let DNS answer with the current addresses of the machines. Each alias leads to a list of machines."""
         records = [(one, one.name) for one in self._machines]
         records += [(one, alias) for alias, machines in aliases.items() for one in machines]
-        (self.folder / "hosts").write_text("".join(f"{one.address} {name_of(name)}\n" for one, name in records))
+        lines = (f"{one.address} {name_of(name, self._domain)}\n" for one, name in records)
+        (self.folder / "hosts").write_text("".join(lines))
         before = self._count_readings()
         self.dns.send_signal(signal.SIGHUP)
         conditions.until(lambda: self._count_readings() > before, "the DNS server reads the records")

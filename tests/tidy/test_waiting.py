@@ -25,6 +25,7 @@ OTHER_LOOPS = {
     "tests/support/store_clients.py",
     # Loops with a deadline of their own.
     "tests/contracts/test_store_contract.py",
+    "tests/released/application_0_9.py",
 }
 
 
