@@ -11,7 +11,6 @@ import msgspec
 from coordinator.artifacts import messages
 from coordinator.propagation import mirror
 from coordinator.trust import signing
-from tiercast import errors
 
 
 class RelayInventory(msgspec.Struct, frozen=True):
@@ -27,16 +26,7 @@ class RelayInventory(msgspec.Struct, frozen=True):
 
     def verified_objects(self, keyring: signing.Keyring) -> tuple[mirror.AnySigned, ...]:
         """Return the objects that have a valid signature. An outdated trust bundle is left out."""
-        result = []
-        for raw in (self.trust, *self.admissions):
-            try:
-                signed = mirror.verify(raw, keyring)
-            except errors.SignatureError:
-                continue
-            if isinstance(signed, mirror.SignedTrust):
-                keyring = signing.Keyring(keyring.cluster, signed.content)
-            result.append(signed)
-        return tuple(result)
+        return tuple(mirror.valid_objects((self.trust, *self.admissions), keyring))
 
 
 class ReadArtifact(msgspec.Struct, frozen=True):

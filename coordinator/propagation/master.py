@@ -37,7 +37,6 @@ from coordinator.propagation.parent import (
 from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
-from tiercast import errors
 from tiercast.common import limits
 
 _NO_LINK = names.LinkId(0)
@@ -644,14 +643,7 @@ class Master:
         coordinator never accepts the offered objects.
         """
         content = self.served.content
-        keyring = self._keyring
-        for raw in offer.objects:
-            try:
-                signed = mirror.verify(raw, keyring)
-            except errors.SignatureError:
-                continue
-            if isinstance(signed, mirror.SignedTrust):
-                keyring = signing.Keyring(self._cluster, signed.content)
+        for signed in mirror.valid_objects(offer.objects, self._keyring):
             if isinstance(signed, mirror.SignedTarget) and self._is_newer(signed.content) and not self._recovering:
                 self._recovering = True
                 reason = f"a server has {signed.content.version}, but the store has {content.version}"

@@ -12,7 +12,7 @@ Invariants:
 """
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -244,6 +244,18 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
         raise errors.SignatureError(
             f"the payload of the signed {kind} object cannot be read ({redaction.reason(problem)})"
         ) from None
+
+
+def valid_objects(raws: Iterable[bytes], keyring: signing.Keyring) -> Iterator[AnySigned]:
+    """Yield the objects that `verify` accepts. A valid trust bundle applies to the objects that follow it."""
+    for raw in raws:
+        try:
+            signed = verify(raw, keyring)
+        except errors.SignatureError:
+            continue
+        if isinstance(signed, SignedTrust):
+            keyring = signing.Keyring(keyring.cluster, signed.content)
+        yield signed
 
 
 def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Content:

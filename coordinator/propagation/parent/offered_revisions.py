@@ -65,13 +65,7 @@ class Offers:
             known.link = child.link
             return
         content = mirror.Content(mirror.SignedTrust(b"", keyring.body))
-        for raw in offer.objects:
-            try:
-                signed = mirror.verify(raw, keyring)
-            except errors.SignatureError:
-                continue
-            if isinstance(signed, mirror.SignedTrust):
-                keyring = signing.Keyring(keyring.cluster, signed.content)
+        for signed in mirror.valid_objects(offer.objects, keyring):
             content = content.with_object(signed)
         target, record = content.target, content.record
         if (
