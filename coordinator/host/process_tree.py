@@ -31,6 +31,12 @@ def find(process: effects.ProcessId) -> procfs.Stat | None:
     return stat if stat is not None and stat.start_ticks == process.start_ticks else None
 
 
+def is_running(process: effects.ProcessId) -> bool:
+    """Return whether a process is still running. A later process that has reused its pid does not count."""
+    stat = find(process)
+    return stat is not None and stat.is_running
+
+
 def descendants(pids: Iterable[int], processes: Iterable[procfs.Stat]) -> set[effects.ProcessId]:
     """Return the descendants of `pids` among `processes`, even if they changed their session or environment."""
     children: dict[int, list[procfs.Stat]] = {}

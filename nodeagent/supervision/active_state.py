@@ -22,7 +22,7 @@ import msgspec
 
 from coordinator import effects, names
 from coordinator.config import active_references, standby
-from coordinator.host import procfs, safe_files
+from coordinator.host import process_tree, procfs, safe_files
 from tiercast.common import atomic_file
 
 FOLDER = "active"
@@ -134,7 +134,7 @@ def own_process() -> effects.ProcessId:
     """Return the identity of this process."""
     stat = procfs.stat("self")
     assert stat is not None
-    return effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
+    return process_tree.identify(stat)
 
 
 def write_grant(node: pathlib.Path, role: str, grant: ModeGrant, *, durable: bool = True) -> None:
@@ -192,7 +192,7 @@ def read_state(node: pathlib.Path | str, role: str) -> State | None:
         state = msgspec.json.decode(read_owned(path, path.lstat().st_uid), type=State)
     except (OSError, msgspec.DecodeError):
         return None
-    return state if _is_running(state.node) else None
+    return state if process_tree.is_running(state.node) else None
 
 
 def read_owned(path: pathlib.Path, owner: int) -> bytes:
@@ -256,11 +256,6 @@ def read_followed(
     except (OSError, msgspec.DecodeError):
         return known
     return {name: one if one.roles else standby.Instance(one.server, one.role) for name, one in entries.items()}
-
-
-def _is_running(process: effects.ProcessId) -> bool:
-    stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
-    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks
 
 
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:

@@ -91,8 +91,7 @@ class LinuxLauncher:
 
     def alive(self, process: effects.ProcessId) -> bool:
         """Return whether `process` is still running. A later process that has reused its pid does not count."""
-        stat = process_tree.find(process)
-        return stat is not None and stat.is_running
+        return process_tree.is_running(process)
 
     def kill(self, process: effects.ProcessId, signal: int, *, group: bool) -> None:
         """Signal the process or its whole session. Nothing happens if the process has exited."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import effects, names
-from coordinator.host import procfs
+from coordinator.host import process_tree, procfs
 from nodeagent.supervision import orphans
 from tiercast.common import atomic_file
 
@@ -44,7 +44,7 @@ class ReadyMarkWriter:
         shutil.rmtree(self._folder, ignore_errors=True)
         stat = procfs.stat("self")
         assert stat is not None
-        self._own = msgspec.json.encode(effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
+        self._own = msgspec.json.encode(process_tree.identify(stat))
 
     def publish(self, roles: Iterable[str], progress: Progress) -> None:
         """Write a marker file for each of the ready `roles`, remove the marker files of all other roles, and write
@@ -82,7 +82,7 @@ def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
         if progress is not None and progress.version != version:
             continue
         with contextlib.suppress(OSError, msgspec.DecodeError):
-            if _is_running(msgspec.json.decode(path.read_bytes(), type=effects.ProcessId)):
+            if process_tree.is_running(msgspec.json.decode(path.read_bytes(), type=effects.ProcessId)):
                 return True
     return False
 
@@ -93,7 +93,7 @@ def draining_programs(nodes: pathlib.Path, needed: str = "") -> Iterator[str]:
         progress = _read_progress(path)
         for role in progress.draining if progress else ():
             is_relevant = not needed or (progress and needed in progress.start_after.get(role, ()))
-            if is_relevant and any(map(_is_running, orphans.recorded_processes(path.parents[1], role))):
+            if is_relevant and any(map(process_tree.is_running, orphans.recorded_processes(path.parents[1], role))):
                 yield role
 
 
@@ -111,7 +111,7 @@ def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Versio
             if (
                 role in dependencies
                 and undecided
-                and any(map(_is_running, orphans.recorded_processes(path.parents[1], dependent)))
+                and any(map(process_tree.is_running, orphans.recorded_processes(path.parents[1], dependent)))
             ):
                 return True
     return False
@@ -122,8 +122,3 @@ def _read_progress(path: pathlib.Path) -> Progress | None:
         return msgspec.json.decode(path.read_bytes(), type=Progress)
     except (OSError, msgspec.DecodeError):
         return None
-
-
-def _is_running(process: effects.ProcessId) -> bool:
-    stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
-    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks
