@@ -7,8 +7,6 @@
 - A caller without the token's secret learns nothing about the token.
 """
 
-import datetime as dt
-
 import msgspec
 from cryptography import exceptions, x509
 
@@ -23,7 +21,7 @@ from coordinator.store import commands
 from coordinator.trust import authority, join_lines
 from tiercast import errors
 from tiercast.api import servers
-from tiercast.common import durations
+from tiercast.common import durations, wording
 
 TTL_MIN_S, TTL_MAX_S = 60.0, 30 * 86400.0
 SKEW_S = 300.0  # with a larger difference, logs and ages of the new server would be misleading
@@ -186,17 +184,10 @@ def _check_clock(machine_time: float, coordinator_time: float) -> None:
     """
     if machine_time and not abs(machine_time - coordinator_time) <= SKEW_S:
         raise errors.ClockSkewError(
-            f"the clocks differ too much: the new machine shows {_format_time(machine_time)}, and the coordinator "
-            f"shows {_format_time(coordinator_time)}",
+            f"the clocks differ too much: the new machine shows {wording.format_time(machine_time)}, and the "
+            f"coordinator shows {wording.format_time(coordinator_time)}",
             hint="set the new machine's clock and run the command again, or use --any-clock",
         )
-
-
-def _format_time(wall_s: float) -> str:
-    try:
-        return f"{dt.datetime.fromtimestamp(wall_s, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
-    except (OverflowError, ValueError, OSError):
-        return f"{wall_s:g}"
 
 
 def _check_usable(token: join_tokens.JoinToken | None, key_digest: str, wall: float) -> join_tokens.JoinToken:
