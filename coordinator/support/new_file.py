@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import BinaryIO
 
 from tiercast import errors
+from tiercast.common import redaction
 
 PARTIAL = ".partial"
 _DESCRIPTORS = pathlib.Path("/proc/self/fd")
@@ -32,6 +33,20 @@ def create(target: pathlib.Path) -> Iterator[BinaryIO]:
         if isinstance(problem, OSError) and errors.lacking(problem) and problem.filename is None:
             problem.filename = str(target)
         raise
+
+
+@contextlib.contextmanager
+def create_export(target: pathlib.Path, hint_if_taken: str) -> Iterator[BinaryIO]:
+    """Like `create`, but raises `InUseError` if the file exists, and `UsageError` if it cannot be written."""
+    try:
+        with create(target) as file:
+            yield file
+    except FileExistsError as problem:
+        raise errors.InUseError(f"{target} already exists", hint=hint_if_taken) from problem
+    except OSError as problem:
+        if errors.lacking(problem):
+            raise
+        raise errors.UsageError(f"{target} cannot be written: {redaction.reason(problem)}") from problem
 
 
 @contextlib.contextmanager

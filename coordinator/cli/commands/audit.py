@@ -13,7 +13,6 @@ from coordinator.cli.output import printing
 from coordinator.support import new_file
 from tiercast import errors
 from tiercast.api import people
-from tiercast.common import redaction
 from tiercast.connection import api_client
 
 AUDIT = f"{api_client.ADMIN}/audit"
@@ -185,15 +184,8 @@ def _export_writer(console: session.Session, output: pathlib.Path) -> Iterator[C
     if str(output) == "-":
         yield lambda data: console.raw(data.decode())
         return
-    try:
-        with new_file.create(output) as file:
-            yield file.write
-    except FileExistsError as problem:
-        raise errors.InUseError(f"{output} already exists", hint="choose another file name") from problem
-    except OSError as problem:
-        if errors.lacking(problem):
-            raise
-        raise errors.UsageError(f"{output} cannot be written: {redaction.reason(problem)}") from problem
+    with new_file.create_export(output, "choose another file name") as file:
+        yield file.write
 
 
 def _follow(console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int) -> int:

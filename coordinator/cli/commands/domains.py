@@ -173,7 +173,8 @@ def export(domain: str | None, output: pathlib.Path) -> int:
     if str(output) == "-":
         console.raw(text.decode())
     else:
-        _write_private_file(output, text)
+        with new_file.create_export(output, "choose another file name with -o") as file:
+            file.write(text)
     accounts = wording.count(len(result.people), "account")
     entities = wording.count(len(result.entities), "entity", "entities")
     console.message(
@@ -181,21 +182,6 @@ def export(domain: str | None, output: pathlib.Path) -> int:
         "The file contains password hashes, so keep it private. Tokens are not exported."
     )
     return exits.Exit.OK
-
-
-def _write_private_file(output: pathlib.Path, text: bytes) -> None:
-    """Write a file that only its owner can read. Raises `InUseError` if the file exists, and `UsageError` if it
-    cannot be written.
-    """
-    try:
-        with new_file.create(output) as file:
-            file.write(text)
-    except FileExistsError as problem:
-        raise errors.InUseError(f"{output} already exists", hint="choose another file name with -o") from problem
-    except OSError as problem:
-        if errors.lacking(problem):
-            raise
-        raise errors.UsageError(f"{output} cannot be written: {redaction.reason(problem)}") from problem
 
 
 @domains.command("import")

@@ -52,12 +52,7 @@ def secret() -> None:
 @click.option("--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte.")
 @click.option("--generate", is_flag=True, help=f"Generate a value of {GENERATED_CHARACTERS} random letters and digits.")
 @rollout_options.given
-@options.wait
-@options.timeout
-@options.message
-@options.yes
-@options.dry_run
-@options.system
+@options.change
 @printing.output_option("table", "json", "yaml")
 def put(
     name: str,
@@ -105,12 +100,7 @@ def put(
 )
 @click.argument("patterns", nargs=-1, required=True, metavar="PATTERN...", shell_complete=completion.secrets)
 @rollout_options.given
-@options.wait
-@options.timeout
-@options.message
-@options.yes
-@options.dry_run
-@options.system
+@options.change
 @printing.output_option("table", "json", "yaml")
 def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN401 as in `put`
     """Give each matching secret a new random password, and roll all of them out as one revision.

@@ -37,12 +37,7 @@ _Changes = dict[tuple[str, ...], object]
 @click.option("--schema", "file", metavar="FILE", help="Check every write against this JSON Schema.")
 @click.option("--no-schema", is_flag=True, help="Remove the schema.")
 @rollout_options.unstaged
-@options.wait
-@options.timeout
-@options.message
-@options.yes
-@options.dry_run
-@options.system
+@options.change
 @printing.output_option("table", "json", "yaml")
 def configure(prefix: str, file: str | None, *, history: bool | None, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Give the keys under a prefix a history or a schema.
