@@ -22,6 +22,8 @@ class PositionNode(msgspec.Struct, frozen=True, gc=False):
     """The original spelling of a number, boolean or null, such as `0644` for the number 644. In a settings
     file, an unquoted text has its spelling too.
     """
+    has_text_key: bool = True
+    """False if a settings file has a number, a boolean or null as this value's key."""
 
 
 class Position(msgspec.Struct, frozen=True, order=True):

@@ -26,6 +26,7 @@ _BOOLEANS: Final = {
 }
 _OTHER_TYPES: Final = re.compile(r"[-+]?0[0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
 """A leading zero, a date, or a number in base 60."""
+_BARE_EXPONENT: Final = re.compile(r"[-+]?([0-9]+[eE][-+]?|[0-9.]+[eE])[0-9]+")
 _FIELD_TYPES: Final[Mapping[type, set[str]]] = {bool: {"boolean"}, int: {"integer", "number"}, float: {"number"}}
 _RESPELLINGS: Final = (
     ("duration", re.compile(r"(?:(-)|\+?)([0-9]+(?:\.[0-9]+)?)"), r"\1PT\2S"),
@@ -39,9 +40,14 @@ _RESPELLINGS: Final = (
 _LOST: Final = "these values reach a program as text, because the schema gives them no type: {}; declare their types"
 _AMBIGUOUS: Final = (
     "these values may reach a program with another type than in the file, because the schema allows several: {}; "
-    "quote a text, or declare one type (for a Decimal, `format: decimal`)"
+    "declare one type (for a Decimal, `format: decimal`)"
 )
-_UNCLEAR: Final = "these values are stored as text, although some YAML readers give them another type: {}; quote them"
+_UNCLEAR: Final = (
+    "these values are stored as text, although some YAML readers give them another type: {}; "
+    "write true, false or a plain number, or use quotes if a text is meant"
+)
+_EXPONENT: Final = "these values are numbers, although some YAML readers take them for text: {}; use the form 1.0e+3"
+_NAMES: Final = "these names reach a program as text, although they have another type in the file: {}; quote them"
 _NULL: Final = "these values are null or blank in the file, but reach a program as text: {}"
 _DEFAULT: Final = "these settings lose their value from the default of a mapping, which the file replaces: {}"
 
@@ -145,7 +151,11 @@ class Conversion:
     def _typed(self, node: Node, place: Place) -> object:
         """Return a part of a JSON value in an owned folder."""
         if isinstance(node.value, dict):
-            return {name: self._typed(node.value[name], child) for name, child in self._entries(node, place)}
+            entries = dict(self._entries(node, place))
+            for name, child in entries.items():
+                if place.schema.shape.is_untyped and not node.value[name].mark.has_text_key:
+                    self._warn(_NAMES, child)
+            return {name: self._typed(node.value[name], child) for name, child in entries.items()}
         if isinstance(node.value, list):
             shapes = map(place.schema.shape.item, range(len(node.value)))
             places = (Place(place.name, Schema(shape, is_owned=True)) for shape in shapes)
@@ -191,6 +201,8 @@ class Conversion:
         if shape.is_untyped:
             if _is_unclear(node):
                 self._warn(_UNCLEAR, place)
+            elif _is_number(value) and _BARE_EXPONENT.fullmatch(text) and not node.file.endswith(".json"):
+                self._warn(_EXPONENT, place)
             return text if _is_unclear(node) else value
         return self._text_or_other(node, place) if "string" in shape.types else self._number_or_boolean(node, place)
 

@@ -227,7 +227,7 @@ class _Composer:
         path.append("?")
         event: _Event
         while (kind := type(event := next_event())) is not yaml.MappingEndEvent:
-            start, key = event.start_mark, None
+            start, key, is_text = event.start_mark, None, True
             if self._source.is_settings and kind is yaml.ScalarEvent and not event.style and event.value == "<<":
                 if merged:
                     self._report(event, "the merge key appears a second time", "write one list: `<<: [*A, *B]`")
@@ -237,12 +237,13 @@ class _Composer:
                 key = known.get(event.value)
             if key is None:
                 key = self._key(event)
+                is_text = kind is not yaml.ScalarEvent or bool(event.style) or key in known  # only texts are interned
             path[-1] = "?" if key is None else key
             event = next_event()
             plain = type(event) is yaml.ScalarEvent and event.anchor is None and event.tag is None
             value, mark = (self._scalar if plain else self._value)(event, start.line + 1, start.column + 1)
             if key is not None and key not in values:
-                values[key], below[key] = value, mark
+                values[key], below[key] = value, mark if is_text else msgspec.structs.replace(mark, has_text_key=False)
             elif key is not None:
                 self._report_duplicate_key(key, start, below[key])
         path.pop()

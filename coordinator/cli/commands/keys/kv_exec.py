@@ -53,7 +53,9 @@ class Variables:
         return False
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 as above
-        return [
+        nulls = wording.listing(key for key in sorted(texts) if texts[key] == "null")
+        found = [f"these keys are passed as the text null, because a variable cannot be null: {nulls}"] if nulls else []
+        return found + [
             f"the program will read other levels in the key {key}, because its name contains {self._separator}"
             for key in sorted(texts)
             if self._separator != "_" and self._to_name(key).split(self._separator) != _to_parts(key)

@@ -162,6 +162,8 @@ def test_a_value_that_would_change_its_meaning_is_rejected_only_in_an_owned_fold
         ("anything: {a: [1]}", True, "anything/a"),
         ("options: {debug: no}", True, "options/debug"),
         ("options: {limit: .inf}", True, "options/limit"),
+        ("options: {steps: {1: 10, '2': 20, three: 30}}", True, "options/steps/1;"),
+        ("options: {limit: 1e3, same: 1.0e+3, text: '1e3'}", True, "options/limit;"),
         ('either: "5"', True, "either"),
         ("pool: {size: 2}", True, "pool/idle"),
         ("pool: {size: 2}", False, "pool/idle"),
