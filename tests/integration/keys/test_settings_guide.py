@@ -114,6 +114,10 @@ def test_the_commands_and_programs_of_the_guide_do_what_it_shows(tmp_path, monke
         run(review, quoted("tiercast kv readers"))
         for step in steps("Read the settings"):
             run(shop, *step)
+        password = "tiercast kv exec shop/ --secrets shop/ -- printenv SHOP_DB_PASSWORD"
+        before = run(shop, password)
+        run(ci, *list(steps("Create the tokens"))[-1])
+        assert run(shop, password) != before
         change_the_model(apply, shop)
         good = client.history("shop/banner")[0].revision
         for command, expected in steps("Rewind a wrong change"):
