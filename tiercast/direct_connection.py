@@ -74,6 +74,7 @@ class Connection(abc.ABC):
         self._parser = frames.Parser(frames.SERVER_FRAMES, frames.RESPONSE_BYTES)
         self._unsent = bytearray()
         self._exchanges: dict[int, Exchange] = {}
+        self._on_refusal: dict[int, Callable[[], None]] = {}
         self._abandoned: collections.deque[Exchange] = collections.deque()
         self._numbers = itertools.count(1)
         self._pinged_at: float | None = None
@@ -127,6 +128,11 @@ class Connection(abc.ABC):
         frame = frames.Request(exchange.number, request.verb, request.body, request.request_id)
         self._with_lock(self._register, exchange, frame)
         return exchange
+
+    def notify(self, verb: str, body: bytes, on_refusal: Callable[[], None]) -> None:
+        """Send a request without waiting. If it is refused, the reader calls `on_refusal` with the lock held."""
+        self._on_refusal[number := next(self._numbers)] = on_refusal
+        self._with_lock(self._send, frames.Request(number, verb, body, ""))
 
     async def receive(
         self,
@@ -295,6 +301,8 @@ class Connection(abc.ABC):
             exchange.responses.append(response)
             if exchange.wake is not None:
                 exchange.wake()
+        elif (on_refusal := self._on_refusal.pop(response.number, None)) and response.code:
+            on_refusal()
 
     def _transfer_and_check(self) -> None:
         """Also detect a frozen coordinator, whose kernel still acknowledges packets."""

@@ -178,12 +178,12 @@ class Settings(closable.Closable, Generic[_M]):
         process = self._process.get()
         is_outage = self.error is not None and transport.is_temporary(self.error)
         process.read_at = time.monotonic() + (RETRY_S if is_outage else POLL_S)
+        if self._is_running:
+            process.reporter.update()
         if self._is_running and not threads.are_paused_between_requests():
             process.has_thread = threads.start_optional("settings", lambda: self._follow(process))
         if process.has_thread:
             process.read_at = math.inf
-        if self._is_running:
-            process.reporter.update()
 
     async def _read(self, runtime: runtimes.Runtime) -> None:
         """Bring the state up to date for a caller who is waiting."""
@@ -217,7 +217,7 @@ class Settings(closable.Closable, Generic[_M]):
                 runtimes.run(process.runtime.sleep(pause_s))
 
     def _watch(self, process: _Process, *, is_resuming: bool) -> None:
-        with contextlib.closing(self._source.follow(process.runtime, process.reporter.repeat)) as folders:
+        with contextlib.closing(self._source.follow(process.runtime, process.reporter)) as folders:
             for number, folder in enumerate(folders):
                 if not self._is_running or process.owner.is_inherited:
                     return
@@ -240,7 +240,7 @@ class Settings(closable.Closable, Generic[_M]):
                 with contextlib.suppress(settings_models.InvalidSettingsError):
                     self._replace_state(_State(self._convert(rotated), rotated))
             raise
-        if not is_same or not self._is_running:
+        if old is None or not self._is_running or old.folder.texts.keys() != folder.texts.keys():
             self._warn_of_defaults(folder.texts, old.folder.texts if old and self._is_running else None)
         if self._cache is not None and (old is None or old.folder.keys != folder.keys):
             settings_cache.save(self._cache, settings_cache.Cached(self.prefix, folder.revision, folder.keys))
@@ -254,7 +254,8 @@ class Settings(closable.Closable, Generic[_M]):
 
     def _replace_state(self, new: _State[_M], *, clears_error: bool = False) -> None:
         old, self._state, self.error = self._state, new, None if clears_error else self.error
-        if old is not None and self._on_change is not None and self._used(old.folder) != self._used(new.folder):
+        changed = old.folder.texts.items() ^ new.folder.texts.items() if old and self._on_change else ()
+        if self._on_change is not None and any(self._converter.uses(name) for name, _ in changed):
             try:
                 self._on_change(new.settings)
             except Exception:  # noqa: BLE001 the next change must still arrive
@@ -268,11 +269,8 @@ class Settings(closable.Closable, Generic[_M]):
         in_use, rejection = self._in_use, self._rejection  # in this order, because a change clears the rejection first
         return in_use if rejection is None else rejection._replace(revision=in_use.revision)
 
-    def _used(self, folder: settings_sources.Folder) -> settings_sources.Texts:
-        return {name: text for name, text in folder.texts.items() if self._converter.uses(name)}
-
     def _convert(self, folder: settings_sources.Folder) -> _M:
-        used, hint = self._used(folder), ""
+        used, hint = {name: text for name, text in folder.texts.items() if self._converter.uses(name)}, ""
         if binary := [name for name, text in used.items() if text is None]:
             reason = report = f"the value of {binary[0]} is not UTF-8 text"
         elif withheld := [name for name in folder.secrets.withheld if self._converter.declares(name)]:
@@ -285,15 +283,12 @@ class Settings(closable.Closable, Generic[_M]):
             except errors.TiercastError as error:
                 reason, hint, report = error.message, error.hint, getattr(error, "report", error.message)
             else:
-                self._warn_of_values(self._converter.warnings(texts, settings))
+                previous, self._warnings = set(self._warnings), self._converter.warnings(texts, settings)
+                for warning in (one for one in self._warnings if one not in previous):
+                    _LOG.warning("in %s, %s", self.prefix, wording.escape_line_breaks(warning))
                 return settings
         message = wording.escape_line_breaks(f"invalid settings in {self.prefix}: {reason}")
         raise settings_models.InvalidSettingsError(message, hint=hint, report=report)
-
-    def _warn_of_values(self, warnings: Sequence[str]) -> None:
-        previous, self._warnings = set(self._warnings), warnings
-        for warning in (one for one in warnings if one not in previous):
-            _LOG.warning("in %s, %s", self.prefix, wording.escape_line_breaks(warning))
 
     def _warn_of_defaults(self, texts: settings_sources.Texts, previous: settings_sources.Texts | None) -> None:
         """Log the usual reasons why a field has its default although somebody has meant to set it."""

@@ -25,7 +25,7 @@ _MSGSPEC_KIND: Final = re.compile(
     r"Expected `[\w |]+`(, got `\w+`| [<>]=? [-\w.]+)?|Object (missing required|contains unknown) field `[^`]*`"
 )
 _MSGSPEC_PLACE: Final = re.compile(r" - at `\$\.?([^`]*)`$")
-_JSON_TYPES: Final = frozenset({"boolean", "number", "null", "array", "object"})
+_JSON_TYPES, _NULLS = {"boolean", "number", "null", "array", "object"}, {"null", "Null", "NULL", "~"}
 
 
 class InvalidSettingsError(errors.TiercastError):
@@ -149,19 +149,17 @@ class Model(Generic[_M]):
         """Return the ways in which the result of `convert` may differ from what its texts were meant to say."""
         document = next(self._readings(texts))
         stored = [one for one in _find_texts(document, self._shape) if one[0] in texts and not one[2].is_secret]
-        values = [(name, key_tree.decode_as(text, _JSON_TYPES, set()), shape) for name, text, shape in stored]
-        untyped = [name for name, value, shape in values if shape.is_untyped and not isinstance(value, str)]
-        null = [name for name, value, shape in values if value is None and shape.types == {"string"}]
-        lost = list(settings_fields.lost_defaults(settings, document))
+        loose = [(name, text) for name, text, shape in stored if shape.is_untyped]
+        untyped = [name for name, text in loose if key_tree.decode_as(text, _JSON_TYPES, set()) != text]
+        null = [name for name, text, shape in stored if shape.types == {"string"} and text.strip() in _NULLS]
+        lost = list(settings_fields.lost_defaults(settings, document)) if dict in map(type, document.values()) else []
         found = {
             "these keys arrive as text, because the model gives them no type": untyped,
             "these keys spell null, but arrive as text": null,
             "the model has no field for these names": _find_unknown(document, self._shape, remove=False),
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
-        return [
-            wording.escape_line_breaks(f"{what}: {wording.listing(names)}") for what, names in found.items() if names
-        ]
+        return [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
 
 
 def _find_texts(

@@ -1,6 +1,6 @@
 """Reports which settings a process uses: to the coordinator, or through a role's problem if it reads published keys.
 
-Invariant: a thread of its own sends each report, so no call of the program waits for a silent server.
+Invariant: only a thread of its own waits for a response, so no call of the program waits for a silent server.
 """
 
 import atexit
@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from tiercast import direct_requests, errors, settings_cache, transport
-from tiercast.api import readers
+from tiercast import direct_requests, errors, settings_cache, transport, watches
+from tiercast.api import base, readers
 from tiercast.common import backoff, limits, redaction, wording
 from tiercast.connection import api_client
 from tiercast.connection.portable import ownership, threads
@@ -56,16 +56,26 @@ class Reporter:
         self, client: object, prefix: str, program: str, send: Send | None, get_status: Callable[[], Status]
     ) -> None:
         self.client, self.is_closed = client, False
-        self._prefix, self._program, self._send, self._get_status = prefix, program, send, get_status
+        self._prefix, self._program, self._send, self._get_status = prefix, _fit(program), send, get_status
         self._owner, self._unstarted = ownership.Owner(), threading.Lock()
         self._wake = threading.Lock()
         """Released to wake the thread. Unlike an `Event`, it is safe in a signal handler."""
         self._must_repeat = self._keeps_rejection = False
+        self._failures, self._next_at = 0, 0.0
         self._last_sent: Status | None = None
+        self._id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
         self.thread: threading.Thread | None = None
+        self.watch: watches.Watch | None = None
+        """A report on its connection wakes no thread. Whoever reads the watch calls `repeat` if it is interrupted."""
 
     def update(self) -> None:
         """Report the status if it has changed. The master of uWSGI serves no request, and never reports."""
+        is_due = self._last_sent not in {None, self._get_status()} and time.monotonic() >= self._next_at
+        if is_due and not self._failures and self.watch and (connection := self.watch.active_connection()):
+            body = msgspec.json.encode(self._next_ack())
+            if not self.is_closed:  # checked afterwards, so that the last report has the highest number
+                connection.notify(base.Verb.KV_ACK, body, self.repeat)
+            return
         if not threads.is_in_uwsgi_master():
             self._start_once()
         self._interrupt_wait()
@@ -89,42 +99,43 @@ class Reporter:
     def _start_once(self) -> None:
         if self._send is not None and self._unstarted.acquire(blocking=False):
             self.thread = threads.start("report", self._run)
-            _register(self)
+            if not _reporters.get() and (multiprocessing := sys.modules.get("multiprocessing.util")):
+                multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its workers skip the handlers of `atexit`
+            _reporters.get().add(self)
 
     def _interrupt_wait(self) -> None:
         with contextlib.suppress(RuntimeError):  # it is already released
             self._wake.release()
 
+    def _next_ack(self, *, is_last: bool = False) -> readers.Ack:
+        number, status = next(self._numbers), self._get_status()  # in this order, so a higher number is never older
+        self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
+        revision, keys, rejected, reason = Status() if is_last and not self._keeps_rejection else status
+        return readers.Ack(
+            prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
+            revision=revision, keys=keys, rejected=rejected, reason=reason and _fit(reason), closed=is_last,
+        )  # fmt: skip
+
     def _run(self) -> None:
         assert self._send is not None
         self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
-        reader, host, failures = os.urandom(12).hex(), _fit(socket.gethostname()), 0
-        for number in itertools.count(1):
-            is_last, self._must_repeat, status = self.is_closed, False, self._get_status()
-            revision, keys, rejected, reason = Status() if is_last and not self._keeps_rejection else status
-            ack = readers.Ack(
-                prefix=self._prefix, id=reader, number=number, host=host, program=_fit(self._program), pid=os.getpid(),
-                revision=revision, keys=keys, rejected=rejected, reason=_fit(reason), closed=is_last,
-            )  # fmt: skip
-            self._last_sent, sent_at, is_refused = status, time.monotonic(), False
+        while True:
+            is_last, self._must_repeat, is_refused = self.is_closed, False, False
+            self._failures += 1  # until the report is accepted
             try:
-                pause_s, failures = self._send(ack), 0
+                pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
             except errors.TiercastError as error:
                 is_refused = not transport.is_temporary(error)
-                pause_s = REFUSED_S if is_refused else backoff.delay_s(failures, RETRY_S, readers.ATTEMPT_S)
-                failures += 1
+                pause_s = REFUSED_S if is_refused else backoff.delay_s(self._failures - 1, RETRY_S, readers.ATTEMPT_S)
                 _LOG.debug("cannot report the settings in %s: %s", self._prefix, error.message)
-            self._wait(0.0 if is_last else pause_s, None if failures else status)
-            if not self.is_closed:
-                time.sleep(max(0.0, sent_at + SPACING_S - time.monotonic()))
+            due_at = time.monotonic() + pause_s
+            while not (self.is_closed or self._must_repeat):  # after a failure, a change does not shorten the pause
+                has_changed = not self._failures and self._last_sent != self._get_status()
+                if has_changed or not self._wake.acquire(timeout=max(0.0, due_at - time.monotonic())):
+                    break
+            if not self.is_closed and (left_s := self._next_at - time.monotonic()) > 0:
+                time.sleep(left_s)
             if is_last or (self.is_closed and is_refused) or self._owner.is_inherited:
-                return
-
-    def _wait(self, pause_s: float, delivered: Status | None) -> None:
-        """Wait until the next report is due. After a failed report, a change does not shorten the pause."""
-        deadline = time.monotonic() + pause_s
-        while not (self.is_closed or self._must_repeat) and delivered in {None, self._get_status()}:
-            if not self._wake.acquire(timeout=max(0.0, deadline - time.monotonic())):
                 return
 
 
@@ -180,12 +191,6 @@ def after_last_reports(client: object, action: Callable[[], None]) -> None:
 
 def _fit(text: str) -> str:
     return wording.shorten(text.encode(errors="replace").decode(), limits.DETAIL_CHARACTERS)
-
-
-def _register(reporter: Reporter) -> None:
-    if not _reporters.get() and (multiprocessing := sys.modules.get("multiprocessing.util")):
-        multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its workers skip the handlers of `atexit`
-    _reporters.get().add(reporter)
 
 
 def _running_reporters() -> list[Reporter]:

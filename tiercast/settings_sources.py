@@ -80,15 +80,15 @@ class Store:
     async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:
         return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
 
-    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:
+    def follow(self, runtime: runtimes.Runtime, reporter: settings_reports.Reporter) -> Generator[Folder, None, None]:
         """Yield the folder at once, and at least after each change. `runtime` must be blocking."""
         api, wait_s = self._get_api().on(runtime).once(), SECRETS_S if self.has_secrets else math.inf
         yield (folder := runtimes.run(self.read(runtime, retry=False)))
-        watch = watches.Watch(self.prefix, folder.revision + 1, prefix=True, on_outage=_end_watch)
+        watch = reporter.watch = watches.Watch(self.prefix, folder.revision + 1, prefix=True, on_outage=_end_watch)
         with contextlib.closing(watch):
             while True:
                 if (changes := runtimes.run(watch.advance(api, wait_s))) is None:
-                    on_reconnect()
+                    reporter.repeat()
                 elif changes.events or changes.reset:
                     keys = _apply(self.prefix, {} if changes.reset else folder.keys, changes.events)
                     yield (folder := runtimes.run(self._add_secrets(api, keys, changes.revision)))
@@ -133,7 +133,7 @@ class Published:
     async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 as in `Store`
         return Secrets()
 
-    def follow(self, runtime: runtimes.Runtime, on_reconnect: Callable[[], None]) -> Generator[Folder, None, None]:  # noqa: ARG002 as above
+    def follow(self, runtime: runtimes.Runtime, reporter: settings_reports.Reporter) -> Generator[Folder, None, None]:  # noqa: ARG002 as above
         """Each change starts a new watch, because the agent reports a withdrawn part of a folder as deleted keys."""
         while True:
             with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
