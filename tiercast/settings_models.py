@@ -7,6 +7,7 @@ Invariant: if the settings have secrets, no error or warning quotes a value.
 import dataclasses
 import re
 import sys
+import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -134,16 +135,18 @@ class Model(Generic[_M]):
                 kind = one["type"].replace("_", " ") if "url" in one else "invalid value"
                 is_safe = not self.has_secrets or ("url" in one and one.get("ctx", {}).keys() <= _CONSTRAINTS)
                 is_unknown = one["type"] in {"extra_forbidden", "unexpected_keyword_argument"}
-                yield _Fault("/".join(map(str, one["loc"])), one["msg"] if is_safe else kind, kind, is_unknown)
+                message = one["msg"] if is_safe else kind + _describe_safely(one.get("ctx", {}).get("error"))
+                yield _Fault("/".join(map(str, one["loc"])), message, kind, is_unknown)
             return
         text = error.message if isinstance(error, errors.TiercastError) else redaction.reason(error)
         place, kind = "", f"rejected with {type(error).__name__}"
+        origin = _describe_safely(error.__cause__ if isinstance(error, msgspec.ValidationError) else error)
         if isinstance(error, msgspec.ValidationError):
             found = None if error.__cause__ else _MSGSPEC_KIND.match(text)
             kind = found[0] if found else "invalid value"
             place = found[1] if (found := _MSGSPEC_PLACE.search(text)) else ""
         is_unknown = kind.startswith("Object contains unknown")
-        yield _Fault(place, kind, kind, is_unknown) if self.has_secrets else _Fault("", text, kind, is_unknown)
+        yield _Fault(place, kind + origin, kind, is_unknown) if self.has_secrets else _Fault("", text, kind, is_unknown)
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
         """Return the ways in which the result of `convert` may differ from what its texts were meant to say."""
@@ -160,6 +163,16 @@ class Model(Generic[_M]):
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
         return [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
+
+
+def _describe_safely(error: object) -> str:
+    """Return the text of a validator's exception if it is a literal, which quotes no value, and otherwise its place."""
+    if not isinstance(error, Exception) or error.__traceback__ is None:
+        return ""
+    *_, (frame, line) = traceback.walk_tb(error.__traceback__)
+    code, text = frame.f_code, error.args[0] if len(error.args) == 1 else ""
+    is_literal = any(text is one for one in code.co_consts) and text and isinstance(text, str)
+    return f" ({text})" if is_literal else f" (raised by {code.co_name} in {code.co_filename}, line {line})"
 
 
 def _find_texts(

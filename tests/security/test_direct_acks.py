@@ -28,7 +28,7 @@ def test_only_a_permitted_report_of_a_valid_token_is_recorded_without_the_ordina
         assert (report(), handled) == ("", [])
         assert (report("billing/"), report(pid=2**64)) == ("not_allowed", "usage")
         forged = token[:-2] + ("aa" if token[-2:] != "aa" else "bb")
-        assert not leader.Leader(system.mic).try_acknowledge(forged, b'{"prefix": "shop/", "id": "b"}')
+        assert not leader.Leader(system.mic).try_acknowledge(forged, b'{"prefix": "shop/", "id": "b"}', "c")
         system.request(base.Verb.TOKEN_REVOKE, people.RevokeToken(tokens.public_id(token)))
         conditions.until(lambda: tokens.public_id(token) not in known.records, "the end of the token")
         assert report(pid=2) == "unauthenticated"

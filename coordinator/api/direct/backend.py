@@ -60,8 +60,11 @@ class Backend(Protocol):
 
     def open_shortcut(self, token: str) -> Shortcut | None: ...
 
-    def try_acknowledge(self, token: str, body: bytes) -> bool:
+    def try_acknowledge(self, token: str, body: bytes, connection: str) -> bool:
         """Record a program's report without a task, or return False to leave it to `respond`."""
+
+    def disconnect(self, connection: str) -> None:
+        """Record the end of a connection, which may have carried reports."""
 
     def count(self, verb: str, code: str) -> None:
         """Record a finished request in the metrics."""

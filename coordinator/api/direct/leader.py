@@ -65,11 +65,14 @@ class Leader:
             return None
         return shortcut.Shortcut(single_keys.Shortcut(self._ctx, connection_errors.Listener.DIRECT, token))
 
-    def try_acknowledge(self, token: str, body: bytes) -> bool:
+    def try_acknowledge(self, token: str, body: bytes, connection: str) -> bool:
         try:
-            return kv_readers.try_record(self._ctx, token, dispatch.decode(body, readers.Ack))
+            return kv_readers.try_record(self._ctx, token, dispatch.decode(body, readers.Ack), connection)
         except errors.TiercastError:
             return False
+
+    def disconnect(self, connection: str) -> None:
+        self._ctx.component(kv_readers.Reports).table.connections.discard(connection)
 
     def count(self, verb: str, code: str) -> None:
         self._requests[verb if verb in _COUNTED else "unknown", code] += 1

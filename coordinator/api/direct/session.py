@@ -129,6 +129,7 @@ class Session(asyncio.Protocol):
         for task in self.waits.values():
             task.cancel()
         self.resume_writing()  # the calls that wait for a turn notice the end
+        self._backend.disconnect(self._id)
         self._on_closed(self)
 
     # --- called by the transport --------------------------------------------------------------------------------------
@@ -210,7 +211,7 @@ class Session(asyncio.Protocol):
         number = request.number
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
-        if request.verb == _ACK and self._backend.try_acknowledge(self.token, request.body):
+        if request.verb == _ACK and self._backend.try_acknowledge(self.token, request.body, self._id):
             self._send_result(request, _ACKED)
         elif request.verb not in _WAITING:
             if not self._try_shortcut(request):

@@ -112,8 +112,11 @@ class Standby:
     def open_shortcut(self, _token: str) -> None:
         """Return no shortcut, because every request waits for etcd."""
 
-    def try_acknowledge(self, _token: str, _body: bytes) -> bool:
+    def try_acknowledge(self, _token: str, _body: bytes, _connection: str) -> bool:
         return False
+
+    def disconnect(self, _connection: str) -> None:
+        pass
 
     def count(self, verb: str, code: str) -> None:
         self.requests[verb if verb in _COUNTED else "unknown", code] += 1

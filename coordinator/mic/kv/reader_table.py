@@ -54,6 +54,7 @@ class Entry(msgspec.Struct, gc=False):
     reported_at: float
     silent_at: float
     rejecting_since: float
+    connection: str = ""  # the direct connection that has carried the report, if any
 
     def state(self, folder: Folder, now: float) -> str:
         """Return the program's state, or an empty string if it has failed to start with keys that have changed."""
@@ -76,11 +77,13 @@ class Table:
         self._by_account: dict[str, collections.OrderedDict[Key, Entry]] = {}
         """In the order of their arrival. A closed reader stays here, so that a delayed report cannot revive it."""
         self.by_folder: dict[str, dict[Key, Entry]] = {}
+        self.connections: set[str] = set()
+        """The direct connections that have carried a report. The caller removes those that end."""
         self._rejecting: dict[Key, Entry] = {}
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
 
-    def report(self, account: str, ack: readers.Ack, now: float) -> Key:
+    def report(self, account: str, ack: readers.Ack, now: float, connection: str = "") -> Key:
         """Record a report, and return the key of its reader."""
         own = self._by_account.setdefault(account, collections.OrderedDict())
         key, starts = (account, ack.prefix, ack.id), (account, ack.prefix, ack.host, ack.program)
@@ -94,8 +97,17 @@ class Table:
         elif ack.revision and not ack.rejected and (old is None or not old.ack.revision):
             self._remove(starts)
         since = old.rejecting_since if old is not None and old.ack.rejected else now
-        self._put(key, Entry(ack, now, now if ack.closed else now + SILENT_S, since), is_listed=not ack.closed)
+        entry = Entry(ack, now, now if ack.closed else now + SILENT_S, since, connection)
+        self._put(key, entry, is_listed=not ack.closed)
+        if connection:
+            self.connections.add(connection)
         return key
+
+    def expect(self, waiting: Iterable[Entry], now: float) -> None:
+        """Give each awaited program whose connection has ended the time for one report, since it may be alive."""
+        for entry in waiting:
+            if entry.connection and entry.connection not in self.connections:
+                entry.silent_at = min(entry.silent_at, now + readers.ATTEMPT_S)
 
     def _put(self, key: Key, entry: Entry, *, is_listed: bool) -> None:
         account, prefix, now = key[0], entry.ack.prefix, entry.reported_at

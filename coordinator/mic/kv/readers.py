@@ -22,7 +22,7 @@ from tiercast.common import key_names, limits
 
 COLLECTING_S = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may still go to the previous leader
 LISTED = 1000  # programs in one response
-RECOUNT_S = 0.5  # the least time between two counts that only the silence of a program causes
+RECOUNT_S = 0.5  # how soon a waiting request notices that a program has disconnected or fallen silent
 _ORDER = {reader_table.REJECTED: 0, reader_table.WAITING: 1, reader_table.SILENT: 2, reader_table.CURRENT: 3}
 _ROUTE = routes.BY_VERB[base.Verb.KV_ACK]
 
@@ -51,7 +51,7 @@ async def acknowledge(ctx: context.RequestContext, caller: context.Caller, reque
     return readers.Acked()
 
 
-def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack) -> bool:
+def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connection: str) -> bool:
     """Like `acknowledge` with its checks of the caller, but with the leader's copy of the tokens, which spares a read.
     The copy may lag for a moment, but a report reveals nothing. Return False if the copy has no such valid token.
     """
@@ -61,11 +61,11 @@ def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack) -> boo
     person = stored.person
     master = authentication.check_account(ctx, person)
     permissions.check(person, _ROUTE, master)
-    _record(ctx, context.Caller(person.qualified_name(master), "", _ROUTE.verb, "", person), ack)
+    _record(ctx, context.Caller(person.qualified_name(master), "", _ROUTE.verb, "", person), ack, connection)
     return True
 
 
-def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack) -> None:
+def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack, connection: str = "") -> None:
     """Record a report. Raises `NotAllowedError` unless the caller may read the folder, and `BusyError` above the
     token's rate limit for reports, which is separate from that for keys.
     """
@@ -80,7 +80,7 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
         ack = msgspec.structs.replace(ack, prefix=folder.decode())
     if not (ack.prefix.startswith(key_names.ROOT) and ack.prefix.endswith("/")):
         raise errors.UsageError(f"invalid folder {key_access.format_key(folder)!r}", hint="name a folder such as shop/")
-    key = reports.table.report(caller.name, ack, now)
+    key = reports.table.report(caller.name, ack, now, connection)
     for answered, pending in reports.waits.items():
         if key in pending:
             entry = reports.table.by_folder.get(ack.prefix, {}).get(key)
@@ -115,6 +115,7 @@ async def list_readers(
             if (state := entry.state(folder, now))
         ]
         waiting = {key: entry for state, key, entry in found if state == reader_table.WAITING}
+        reports.table.expect(waiting.values(), now)
         if now >= deadline or not (waiting or incomplete_s):
             counts = collections.Counter(state for state, _, _ in found)
             return readers.Readers(
@@ -124,11 +125,10 @@ async def list_readers(
                 overflow=reports.table.has_overflow(prefix),
                 **counts,
             )
-        silent_s = min((entry.silent_at for entry in waiting.values()), default=now) - now
         answered = anyio.Event()
         reports.waits[answered] = {key: folders[entry.ack.prefix] for key, entry in waiting.items()}
         try:
-            with anyio.move_on_after(min(deadline - now, incomplete_s or max(silent_s, RECOUNT_S))):
+            with anyio.move_on_after(min(deadline - now, incomplete_s or RECOUNT_S)):
                 await answered.wait()
         finally:
             del reports.waits[answered]

@@ -1,14 +1,17 @@
-"""The reports that the thread of a watch sends itself."""
+"""The reports of settings on a direct connection: which thread sends them, and what the connection's end means."""
 
 import contextlib
 import dataclasses
+import threading
 
+import msgspec
 import pytest
 
 from coordinator.mic.kv import readers as coordinator_readers
+from coordinator.mic.state import token_table
 from tests.support import conditions, direct_world
 from tiercast import errors, settings_reports
-from tiercast.api import base, readers
+from tiercast.api import base, frames, readers
 
 pytestmark = pytest.mark.integration
 
@@ -24,10 +27,10 @@ def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monk
         by_thread.append(ack.revision)
         return 3600 + pause_s
 
-    def refuse_first(ctx, caller, ack):
+    def refuse_first(ctx, caller, ack, *connection):
         if first.setdefault(ack.revision, ack.number) == ack.number:
             raise errors.BusyError("too many reports")
-        record(ctx, caller, ack)
+        record(ctx, caller, ack, *connection)
 
     def await_report(revision):
         request = readers.ListReaders(prefix="shop/")
@@ -47,3 +50,35 @@ def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monk
         refused = await_report(client.put("shop/size", "2"))
         conditions.until(lambda: refused in by_thread)
         assert accepted not in by_thread
+
+
+def test_a_wait_gives_up_early_only_on_a_program_that_has_disconnected_and_stays_silent(tmp_path, monkeypatch):
+    def report(name, number):
+        ack = readers.Ack(prefix="shop/", id=name, program=name, number=number, revision=revision, keys=1)
+        (peer := system.peer(system.world.token.text)).send(
+            frames.Request(1, base.Verb.KV_ACK, msgspec.json.encode(ack))
+        )
+        assert not peer.receive().code
+        return peer
+
+    def states(wait_s=0.0):
+        found = system.request(base.Verb.KV_READERS, readers.ListReaders(prefix="shop/", wait_s=wait_s))["readers"]
+        return {one["program"]: one["state"] for one in found}
+
+    monkeypatch.setattr(readers, "ATTEMPT_S", 0.0)
+    with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
+        conditions.until(lambda: system.mic.ctx.component(token_table.TokenTable).records)
+        table, revision = system.mic.ctx.component(coordinator_readers.Reports).table, client.put("shop/size", "1")
+        killed, moved, slow = (report(name, 1) for name in ("killed", "moved", "slow"))
+        killed.socket.close()
+        moved.socket.close()
+        conditions.until(lambda: len(table.connections) == 1)
+        assert set(states().values()) == {"current"}
+        moved = report("moved", 2)
+        client.put("shop/size", "2")
+        assert set(states().values()) == {"waiting"}
+        assert states() == {"killed": "silent", "moved": "waiting", "slow": "waiting"}
+        closing = threading.Timer(0.1, lambda: (moved.socket.close(), slow.socket.close()))
+        closing.start()
+        assert set(states(wait_s=20.0).values()) == {"silent"}
+        closing.join()

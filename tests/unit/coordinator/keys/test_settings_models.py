@@ -183,7 +183,33 @@ def test_only_a_model_with_a_write_only_field_withholds_its_validators_messages(
     field = Annotated[str, pydantic.AfterValidator(refuse)]
     assert "a is weak" in rejection(pydantic.create_model("M", name=field), {"name": "a"}).report
     error = rejection(pydantic.create_model("M", name=field, db=(list[Database], [])), {"name": "a"})
-    assert error.message == error.report == "name: value error"
+    assert error.report == "name: value error"
+    assert error.message.startswith(f"name: value error (raised by refuse in {__file__}, line ")
+
+
+def refuse_literally(_value):
+    raise ValueError("must have 12 characters")
+
+
+def refuse_a_known_password(value):
+    if value == "hunter2":
+        raise ValueError(value)
+
+
+@pytest.mark.parametrize("library", ["pydantic", "msgspec", "dataclass"])
+@pytest.mark.parametrize("check", [refuse_literally, refuse, crash, refuse_a_known_password])
+def test_the_programs_own_error_has_a_validators_literal_message_or_else_its_place(library, check):
+    fields, methods = [("password", str)], {"__post_init__": lambda self: check(self.password)}
+    model = {
+        "pydantic": pydantic.create_model("M", password=Annotated[str, pydantic.AfterValidator(check)]),
+        "msgspec": msgspec.defstruct("M", fields, namespace=methods),
+        "dataclass": dataclasses.make_dataclass("M", fields, namespace=methods),
+    }[library]
+    error = rejection(model, {"password": b"hunter2".decode()}, has_secrets=True)  # like a key, not a literal
+    added = "must have 12 characters)" if check is refuse_literally else f"raised by {check.__name__} in {__file__}, "
+    assert error.message.startswith(f"{error.report} ({added}")
+    assert "(" not in error.report
+    assert "hunter2" not in error.message
 
 
 @dataclasses.dataclass
