@@ -12,7 +12,6 @@ from coordinator import names
 from coordinator.host import disk, lock
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.trust import authority
-from nodeagent.supervision import stop_deadline
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
 
@@ -70,6 +69,8 @@ def wait_for_exit(
     """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after
     `within_s` seconds, not counting the time in which a program drains.
     """
+    from nodeagent.supervision import stop_deadline  # noqa: PLC0415 it loads asyncio
+
     pause = threading.Event()
     deadline = stop_deadline.DrainAwareDeadline(layout.nodes, within_s, clock.SystemClock().monotonic, on_draining)
     while _is_locked(layout):
