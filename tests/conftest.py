@@ -149,9 +149,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    # A shell makes its background jobs ignore SIGINT, and the programs that the tests start would inherit that.
+    # A shell makes its background jobs ignore SIGINT and SIGQUIT, and the tests' programs would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN:
+        signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("random")
     own_mounts.enter()

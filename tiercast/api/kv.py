@@ -385,8 +385,8 @@ class Past(msgspec.Struct, frozen=True, kw_only=True):
     """If the entries may be wrong or incomplete, the reason."""
     purged: tuple[str, ...] = ()
     """The keys and prefixes that have been purged since then."""
-    schemas: tuple[SchemaChange, ...] | msgspec.UnsetType = msgspec.UNSET
-    """For a prefix, the changes that would give each owned folder within it the schema that it had then."""
+    schemas: tuple[FolderSchema, ...] | msgspec.UnsetType = msgspec.UNSET
+    """For a prefix, the folders within it whose own schema was different then. An empty text stands for no schema."""
     time_warning: str | msgspec.UnsetType = msgspec.UNSET
     """If the recorded times run backwards, why `time_ms` may have selected the wrong revision."""
 

@@ -73,7 +73,7 @@ async def read_past(ctx: context.RequestContext, caller: context.Caller, request
     moment = history_rewind.Moment(access.space.history, bounds, request.revision, time)
     access.charge(len(moment.histories))
     entries, size_bytes, obstacle = [], 0, moment.describe_obstacle()
-    schemas: list[kv.SchemaChange] = []
+    schemas: list[kv.FolderSchema] = []
     for entry in moment.differences():
         size_bytes += len(entry.key) + len(entry.value or b"") + operations.EVENT_BYTES
         if size_bytes > limits.KV_PAGE_BYTES:
@@ -86,8 +86,8 @@ async def read_past(ctx: context.RequestContext, caller: context.Caller, request
             folder = key_access.format_key(keys.folder_of_schema(entry.key).removeprefix(keys.KV))
             obstacle = obstacle or f"the history does not show the earlier schema of {folder}"
         else:
-            text = (entry.value or b"").decode() or None
-            schemas.append(kv.SchemaChange(prefix=keys.folder_of_schema(entry.key).decode(), text=text))
+            text = (entry.value or b"").decode()
+            schemas.append(kv.FolderSchema(prefix=keys.folder_of_schema(entry.key).decode(), text=text, owned=True))
     purged = (max(one.start, key).decode(errors="backslashreplace") for one in moment.later_purges)
     return kv.Past(
         revision=moment.place[0],

@@ -89,7 +89,8 @@ def _describe_past(past: kv.Past, target: dict[str, int]) -> Iterator[str]:
 
 def _with_earlier_schema(schemas: kv_schemas.Schemas, past: kv.Past) -> kv_schemas.Schemas:
     """Raises `RefusedError` if several schemas have changed, because a transaction can change only one."""
-    changes = [one for one in past.schemas or () if schemas.with_change(one).change]
+    earlier = (kv.SchemaChange(prefix=one.prefix, text=one.text or None) for one in past.schemas or ())
+    changes = [one for one in earlier if schemas.with_change(one).change]
     if len(changes) > 1:
         folders = kv_changes.list_keys([one.prefix.encode() for one in changes])
         raise errors.RefusedError(
