@@ -137,7 +137,7 @@ class Lease:
         """Tie the lease to a key, so that the lease counts as lost once the key is deleted. The key is checked
         `RENEWALS` times per time to live. `revision` is the revision at which the key was created.
         """
-        self._guarded, self._check_due = (key, revision), _now() + self.ttl_s / RENEWALS
+        self._guarded, self._check_due = (key, revision), self._until - self.ttl_s + self.ttl_s / RENEWALS
 
     def revoke(self) -> None:
         """Delete the lease and its keys. If no coordinator responds, a thread keeps trying until the lease expires."""

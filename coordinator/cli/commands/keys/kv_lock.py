@@ -188,6 +188,7 @@ class CommandResult(NamedTuple):
 
     code: int
     signals: list[int]
+    may_have_quit: bool = False
 
 
 def run_with_lease(  # noqa: PLR0913 those of `user_command.start`
@@ -211,4 +212,4 @@ def run_with_lease(  # noqa: PLR0913 those of `user_command.start`
     if reason:
         hint = "the command has been stopped; run it again if its work is incomplete"
         raise errors.ConflictError(f"{held} was lost: {reason}", hint=hint)
-    return CommandResult(kv_programs.exit_code(code), signals)
+    return CommandResult(kv_programs.exit_code(code), signals, command.may_have_quit)

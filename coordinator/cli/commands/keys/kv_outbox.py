@@ -162,11 +162,14 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
                 taken, lease = _take_next_entry(console, consumer, lease, follow=follow)
                 if taken.item is None:
                     continue
-                code, signals = _process(console, taken.item, taken.id, lease, mark)
+                code, signals, may_have_quit = _process(console, taken.item, taken.id, lease, mark)
                 name = wording.escape_line_breaks(taken.item.name)
                 if signals:  # a command that was signalled to stop may exit with 0 without having finished
                     console.message(f"the command was interrupted, so {name} was not removed")
                     return kv_programs.SIGNALLED + signals[0]
+                if may_have_quit and not code:
+                    console.message(f"the command has received SIGQUIT, so {name} is processed again")
+                    continue
                 if not code:
                     consumer.finish(taken.item.name)
                     count += 1

@@ -21,6 +21,7 @@ from tiercast import errors
 from tiercast.common import limits, redaction
 
 POLL_S = 0.05
+SUSPENSION_POLLS = 10  # even a busy machine stops a process within this time
 _left_running: set[int] = set()
 """Adopted processes that earlier commands left running. This process must reap them when they exit."""
 _running: list[int] = []
@@ -47,6 +48,8 @@ class UserCommand:
         self.process = process
         self.stopping = False
         """Whether the command was asked to stop. If so, `wait` also stops the daemons that the command started."""
+        self.may_have_quit = False
+        """Whether SIGQUIT has arrived, after which an exit code of 0 does not prove that the work is done."""
         self.leaves_background = False
         """Whether all background processes keep running if the command exits on its own."""
         self._other_children = other_children
@@ -61,12 +64,13 @@ class UserCommand:
     def relay(self, number: int, *, missed_terminal: bool = False) -> None:
         """Pass a signal on to the main process only, unless the terminal has sent it to the whole process group."""
         pid = self.process.pid
+        self.may_have_quit |= number == signal.SIGQUIT
         if number in {signal.SIGQUIT, signal.SIGWINCH} and not missed_terminal and _shares_foreground(pid):
             return
-        is_suspended = number in {signal.SIGTTIN, signal.SIGTTOU} and not procfs.handles_signal(pid, number)
+        may_suspend = number in {signal.SIGTTIN, signal.SIGTTOU} and not procfs.handles_signal(pid, number)
         with contextlib.suppress(PermissionError):
             self.process.send_signal(number)
-        if is_suspended and self.process.returncode is None:  # the shell resumes a job only if this process stops too
+        if may_suspend and _becomes_suspended(pid):  # the shell resumes a job only if this process stops too
             handler = signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
             signal.signal(number, handler)
@@ -131,6 +135,15 @@ class UserCommand:
             if stat.pid not in self._other_children and (daemons or stat.session == session)
         ]
         return process_tree.descendants([os.getpid()], processes)
+
+
+def _becomes_suspended(pid: int) -> bool:
+    """A process that waits in `sigwait` shows no handler for a signal, but does not stop."""
+    for _ in range(SUSPENSION_POLLS):
+        time.sleep(POLL_S)
+        if (stat := procfs.stat(pid)) is None or stat.state in {"T", "Z"}:
+            return stat is not None and stat.state == "T"
+    return False
 
 
 def _shares_foreground(pid: int) -> bool:

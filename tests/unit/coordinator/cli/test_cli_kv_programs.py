@@ -17,7 +17,7 @@ import pytest
 from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.host import procfs
 from tests.support import conditions, terminal
-from tiercast import errors, leases
+from tiercast import errors, leases, transport
 from tiercast.api import base, kv
 from tiercast.common import limits
 
@@ -425,3 +425,35 @@ def test_a_signal_from_the_terminal_arrives_once():
         assert (wrapper.stdout.read().split(), wrapper.wait()) == (["SIGTTIN", "0"], 0)
     os.close(keyboard)
     os.close(device)
+
+
+def test_an_entry_is_processed_again_if_its_command_exits_with_0_after_sigquit(cli, tmp_path, monkeypatch):
+    monkeypatch.setattr(user_command, "_shares_foreground", lambda _pid: False)
+    entry = kv.Taken(item=Item(key="/kv/sales/1"), id="1")
+    cli.system.answers[Verb.KV_TAKE] = [entry, entry, kv.Taken()]
+    mark = tmp_path / "once"
+    once = f"test -e {mark} && exit; : >{mark}; trap 'exit 0' QUIT; kill -QUIT $PPID; while :; do sleep 0.05; done"
+    assert cli.run("kv", "take", "sales/", "--", "sh", "-c", once).exit == 0
+    assert [request.done for verb, request in cli.system.requests if verb == Verb.KV_TAKE][:3] == [
+        "",
+        "",
+        "/kv/sales/1",
+    ]
+
+
+def test_the_wrapper_is_suspended_together_with_its_program():
+    program = "import sys; print('program', flush=True); sys.stdin.readline()"
+    wrapping = "\n".join(line for line in ON_A_TERMINAL.splitlines() if "TIOCSCTTY" not in line)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", wrapping, program], process_group=0, **pipes) as wrapper:
+        assert {wrapper.stdout.readline(), wrapper.stdout.readline()} == {"wrapper\n", "program\n"}
+        wrapper.send_signal(signal.SIGTTIN)
+        assert os.WSTOPSIG(os.waitpid(wrapper.pid, os.WUNTRACED)[1]) == signal.SIGTTIN
+        os.killpg(wrapper.pid, signal.SIGCONT)
+    assert wrapper.returncode == 0
+
+
+def test_the_key_of_a_lock_is_due_for_a_check_at_the_first_renewal(cli):
+    with leases.Lease(transport.Transport(cli.system, 0.0), 30.0) as lease:
+        lease.guard("job/7", 45)
+        assert lease._check_due <= lease._next_renewal_at
