@@ -158,6 +158,8 @@ class Settings(closable.Closable, Generic[_M]):
                     time.sleep(RETRY_S)
 
         if self._is_running and (self._on_change or not _may_use_greenlets()):
+            if config := getattr(sys.modules.get("gevent"), "config", None):
+                _ = config.loop, config.format_context  # after the patch, two threads that import these can deadlock
             threads.start_optional("settings", resume)
 
     def _read_state(self) -> _State[_M]:

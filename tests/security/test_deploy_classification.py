@@ -22,6 +22,7 @@ NOT_FOR_TEAMS = {
     "people": "claim sso-show sso-configure sso-disable sso-map sso-unmap sso-revoke list add remove role password "
     "tokens token-create token-extend token-revoke",
     "domains": "list attach detach export import",
+    "reveal": "folder",
     "secrets": "remove reveal",
     "backup": "begin read finish",
     "audit": "list",

@@ -60,8 +60,8 @@ class Entry(msgspec.Struct, gc=False):
         """Return the program's state, or an empty string if it has failed to start with keys that have changed."""
         ack, read = self.ack, self.ack.rejected or self.ack.revision
         has_keys = read > 0 and (read >= folder.revision or (read >= folder.last_put and ack.keys == folder.keys))
-        if ack.closed and not has_keys:
-            return ""
+        if ack.closed:  # the program has failed with these keys, which remains true although it no longer reports
+            return REJECTED if has_keys else ""
         if now >= self.silent_at:
             return SILENT
         if not has_keys:
