@@ -549,7 +549,7 @@ class Core:
         compact_index = (
             event.compact_index
             if self.leader_state is None
-            else self.leader_state.compaction_limit(now - QUORUM_S, event.compact_index)
+            else self.leader_state.compaction_limit(now - QUORUM_S, event.compact_index, event.catch_up_bytes)
         )
         self.log.compact(max(compact_index, self.log.prev.index))
         return []

@@ -27,6 +27,8 @@ APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then sha
 APPEND_ENTRIES: Final = 512
 MAX_IN_FLIGHT: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
 STALLED_HEARTBEATS: Final = 20  # in-flight appends count as lost after this many unanswered heartbeats
+CATCH_UP_PAUSE_S: Final = 30.0  # a slow disk or a restart can silence a follower for this long
+ENTRY_MEMORY_BYTES: Final = 200  # an estimate of what an entry needs in addition to its data
 FULL: Final = "its disk is full"
 _DATA: Final = operator.attrgetter("data")
 _IS_FULL: Final = operator.attrgetter("full")
@@ -159,16 +161,23 @@ class LeaderState:
         with_space = (not is_leader_full) + sum(p.last_contact >= since and not p.full for p in self.others.values())
         return with_space < self._majority_size
 
-    def compaction_limit(self, since: float, index: int) -> int:
+    def compaction_limit(self, since: float, index: int, catch_up_bytes: int = 0) -> int:
         """Return the index up to which the leader may compact its log. The result is at most `index`.
 
-        The result is lower while a follower is receiving an older snapshot, because the follower will need the
-        entries after that snapshot. A follower counts only if it has responded since the time `since`.
+        The entries after a snapshot are kept while a follower that has responded since the time `since` receives it.
+        Other entries that a follower lacks are kept if they fit into `catch_up_bytes`, unless the follower seems to be
+        down. A follower is silent while it loads a snapshot, however long that takes.
         """
-        ends = (
-            p.snapshot_end.index for p in self.others.values() if p.snapshot_end is not None and p.last_contact >= since
-        )
-        return min((index, *ends))
+        limit = index
+        for p in self.others.values():
+            held = max(p.snapshot_end.index if p.snapshot_end else p.match, self._log.prev.index)
+            if p.snapshot_end and p.last_contact >= since:
+                limit = min(limit, held)
+            elif held < limit and (p.snapshot_end or p.last_contact >= since - CATCH_UP_PAUSE_S):
+                lacking = self._log.between(held + 1, index)
+                if sum(map(len, map(_DATA, lacking))) + len(lacking) * ENTRY_MEMORY_BYTES <= catch_up_bytes:
+                    limit = held
+        return limit
 
     def heartbeat(self, commit: int) -> list[messages.Output]:
         """Return a heartbeat message for every follower. If replication to a follower has stalled, also probe that

@@ -272,7 +272,9 @@ class Member:
         end = header.end.index
         keep_bytes = KEEP_FOR_COPY_BYTES if self.core.log.min_retained_entries else KEEP_BYTES
         compact_index = self.core.log.compaction_index(end, 0 if self.alone else KEEP_ENTRIES, keep_bytes)
-        self.enqueue_input(messages.Snapshotted(max(compact_index, self.core.log.prev.index)))
+        # What is written during a snapshot transfer grows with the size of the state.
+        catch_up_bytes = KEEP_FOR_COPY_BYTES + self.state.size_bytes
+        self.enqueue_input(messages.Snapshotted(max(compact_index, self.core.log.prev.index), catch_up_bytes))
 
     def record_level(self, other: str, level: int | None) -> None:
         """Record the highest feature level that another member supports. A `level` of None means that the member

@@ -210,10 +210,11 @@ class Persisted(msgspec.Struct, frozen=True):
 
 class Snapshotted(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
     """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `compact_index`
-    may be removed.
+    may be removed. A leader keeps up to `catch_up_bytes` of them for a follower that lacks them.
     """
 
     compact_index: int
+    catch_up_bytes: int = 0
 
 
 class SnapshotInstalled(msgspec.Struct, frozen=True):

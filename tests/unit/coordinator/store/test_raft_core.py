@@ -365,3 +365,30 @@ def test_a_read_after_the_check_of_a_suspected_loss_does_not_wait_for_the_next_h
     assert [(to, message.round) for to, message in requests] == [(TWO, 2), (THREE, 2)]
     confirmation = messages.AppendResponse(node.term, success=True, index=last, round=2)
     assert messages.ReadReady(7, last) in receive(node, THREE, confirmation, 9.0)
+
+
+@pytest.mark.parametrize(
+    ("match", "silent_s", "catch_up_bytes", "compacted"),
+    [
+        pytest.param(4, 0, 10_000, 4, id="installed"),
+        pytest.param(6, 10, 10_000, 6, id="catching up"),
+        pytest.param(None, 300, 10_000, 4, id="loading"),
+        pytest.param(None, 0, 100, 4, id="receiving"),
+        pytest.param(10, 0, 10_000, 9, id="caught up"),
+        pytest.param(4, 300, 10_000, 9, id="down"),
+        pytest.param(4, 0, 100, 9, id="too far behind"),
+        pytest.param(None, 300, 100, 9, id="down during the transfer"),
+    ],
+)
+def test_leader_keeps_the_entries_that_a_follower_needs_after_a_snapshot(
+    match: int | None, silent_s: float, catch_up_bytes: int, compacted: int
+) -> None:
+    node = leader(*[1] * 9)
+    receive(node, TWO, messages.AppendResponse(node.term, success=True, index=10, round=0), 9.0)
+    node.handle(messages.Snapshotted(4), 9.0)
+    receive(node, THREE, messages.AppendResponse(node.term, success=False, index=0, round=0), 9.0)
+    receive(node, THREE, messages.InstallResponse(node.term, log.Position(4, 1), 100), 9.0)
+    if match is not None:
+        receive(node, THREE, messages.AppendResponse(node.term, success=True, index=match, round=0), 9.0)
+    node.handle(messages.Snapshotted(9, catch_up_bytes), 9.0 + silent_s)
+    assert node.log.prev.index == compacted

@@ -99,3 +99,14 @@ async def test_the_journal_from_before_a_restart_counts_towards_the_next_snapsho
         if key:
             await conditions.eventually(lambda: snapshot.newest_name(disk), "a snapshot")
         await running.member.close()
+
+
+@pytest.mark.anyio
+async def test_the_log_for_a_follower_that_is_catching_up_may_grow_with_the_state(monkeypatch):
+    running, inputs = Running(store_disk.FakeFiles()), []
+    await commit(running, 0, bytes(6000))
+    with monkeypatch.context() as patch:
+        patch.setattr(running.member, "enqueue_input", inputs.append)
+        await running.member.snapshot_now()
+    assert inputs[-1].catch_up_bytes > 64 * 1024 * 1024 + 6000
+    await running.member.close()
