@@ -196,16 +196,21 @@ class Folder:
                     folder.remove(entry)
         os.rmdir(name, dir_fd=self.descriptor)
 
-    def give_from_root(self, name: str, user: int, group: int) -> None:
-        """Give one entry of root to a user, unless it is a symbolic link or has further hard links."""
-        with (
-            contextlib.suppress(FileNotFoundError),
-            _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=self.descriptor)) as handle,
-        ):
-            status = os.fstat(handle)
-            is_single = stat.S_ISDIR(status.st_mode) or self._has_no_other_hard_links(name, status)
-            if status.st_uid == 0 and is_single and not stat.S_ISLNK(status.st_mode):
-                syscalls.change_owner(handle, user, group)
+    def handles(self) -> Iterator[tuple[str, int]]:
+        """Yield the name of each entry and an O_PATH descriptor for it, which is open until the next step."""
+        for name in self.names():
+            with (
+                contextlib.suppress(FileNotFoundError),
+                _closing(os.open(name, os.O_PATH | _NO_FOLLOW, dir_fd=self.descriptor)) as handle,
+            ):
+                yield name, handle
+
+    def give_from_root(self, name: str, handle: int, user: int, group: int) -> None:
+        """Give an entry from `handles` to a user if it is root's, unless it is a link or has further hard links."""
+        status = os.fstat(handle)
+        is_single = stat.S_ISDIR(status.st_mode) or self._has_no_other_hard_links(name, status)
+        if status.st_uid == 0 and is_single and not stat.S_ISLNK(status.st_mode):
+            syscalls.change_owner(handle, user, group)
 
     def change_owner(self, user: int, group: int) -> list[pathlib.Path]:
         """Give this directory and its content to a user. Return the hard links that keep their owner, because the same

@@ -12,7 +12,7 @@ import signal
 
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
-_AT_EMPTY_PATH = 0x1000
+_AT_EMPTY_PATH, _STATX_BTIME = 0x1000, 0x800
 _AT_FDCWD, _AT_RECURSIVE = -100, 0x8000
 _PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
@@ -56,6 +56,15 @@ def release_free_memory() -> None:
 def change_owner(descriptor: int, user: int, group: int) -> None:
     """Like `os.fchown`, but also for a descriptor that was opened with O_PATH, which may be that of a link."""
     _check_result(_LIBC.fchownat(descriptor, b"", user, group, _AT_EMPTY_PATH))
+
+
+def birth_time_ns(descriptor: int) -> int | None:
+    """Return when a file was created, or None if the system does not tell. No call can change it; see statx(2)."""
+    fields = (ctypes.c_int64 * 32)()
+    if not hasattr(_LIBC, "statx") or _LIBC.statx(descriptor, b"", _AT_EMPTY_PATH, _STATX_BTIME, fields) < 0:
+        return None
+    halves = (ctypes.c_uint32 * 64).from_buffer(fields)
+    return int(fields[10] * 10**9 + halves[22]) if halves[0] & _STATX_BTIME else None
 
 
 def inotify_init() -> int:

@@ -179,7 +179,9 @@ def pass_on_problem(server):
 
 def give_back(server):
     with safe_files.open_folder(server.state, server.state) as folder:
-        folder.give_from_root("data", USER.pw_uid, USER.pw_gid)
+        for name, handle in folder.handles():
+            if name == "data":
+                folder.give_from_root(name, handle, USER.pw_uid, USER.pw_gid)
 
 
 def delete(server):

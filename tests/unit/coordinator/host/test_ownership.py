@@ -5,6 +5,7 @@ import os
 import pytest
 
 from coordinator.host import ownership
+from coordinator.support import syscalls
 
 pytestmark = pytest.mark.root
 USER = 10001
@@ -55,3 +56,40 @@ def test_an_empty_directory_decides_the_owner_only_for_a_restore(tmp_path, is_ne
     with ownership.kept(tmp_path, is_new=is_new):
         write(tmp_path / "store/journal")
     assert owned_by_user(tmp_path) == ({"store", "store/journal"} if is_new else set())
+
+
+@pytest.mark.parametrize("source", ["notes", "releases", "releases/1", "releases/1/app", "../other", "../other/key"])
+def test_an_earlier_file_or_folder_stays_roots_when_it_is_moved(root, source):
+    for name in ("notes", "releases/1/app", "../other/key"):
+        write(root / name)
+    with ownership.kept(root):
+        write(root / "releases/1/unpacked")
+        (root / source).rename(root / "moved")
+        write(root / "new")
+    assert owned_by_user(root) == {"new"}
+
+
+def test_a_hard_link_stays_roots_when_the_original_name_is_gone(root, tmp_path):
+    write(tmp_path / "key")
+    with ownership.kept(root):
+        (root / "hard").hardlink_to(tmp_path / "key")
+        (tmp_path / "key").unlink()
+    assert owned_by_user(root) == set()
+
+
+def test_a_file_that_replaces_an_earlier_one_is_new(root):
+    write(root / "notes")
+    with ownership.kept(root):
+        (root / "notes").unlink()
+        write(root / "notes")
+    assert owned_by_user(root) == {"notes"}
+
+
+def test_a_file_system_without_creation_times_is_reported_if_a_file_has_appeared(root, monkeypatch):
+    monkeypatch.setattr(syscalls, "birth_time_ns", lambda _: None)
+    write(root / "notes")
+    with ownership.kept(root):
+        (root / "notes").rename(root / "moved")
+    with pytest.raises(OSError, match=f"give the new files to user {USER}"), ownership.kept(root):
+        write(root / "new")
+    assert owned_by_user(root) == set()
