@@ -23,9 +23,11 @@ def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is
             aliases: list[list[Any]] = []
             for name, is_required, field in fields:
                 found = super()._named_required_fields_schema([(name, False, field)])["properties"]
+                if not found:  # `SkipJsonSchema`
+                    continue
                 paths = _accepted_paths(name, field.get("validation_alias"), config)
                 for first, *rest in paths:
-                    properties.setdefault(str(first), []).append(_enclose(rest, next(iter(found.values()), {})))
+                    properties.setdefault(str(first), []).append(_enclose(rest, next(iter(found.values()))))
                 aliases.append([path[0] for path in paths if len(path) == 1])
                 required += [paths[0][0]] if is_required and len(paths) == 1 else []
             merged = {name: parts[0] if len(parts) == 1 else {"allOf": parts} for name, parts in properties.items()}

@@ -26,6 +26,7 @@ _MSGSPEC_KIND: Final = re.compile(
     r"Expected `[\w |]+`(, got `\w+`| [<>]=? [-\w.]+)?|Object (missing required|contains unknown) field `[^`]*`"
 )
 _MSGSPEC_PLACE: Final = re.compile(r" - at `\$\.?([^`]*)`$")
+_TYPING: Final = frozenset({"type", "enum", "const", "$ref", "allOf", "anyOf", "oneOf"})
 _JSON_TYPES, _NULLS = {"boolean", "number", "null", "array", "object"}, {"null", "Null", "NULL", "~"}
 
 
@@ -74,7 +75,7 @@ class Model(Generic[_M]):
         for part in name.split("/"):
             if self._gets_secrets and part.isdecimal() and "array" in shape.types:
                 shape = shape.item(int(part))
-            elif shape.allows(part) and (shape.is_untyped or "object" in shape.types):
+            elif shape.allows(part) and _may_be_folder(shape):
                 shape = shape.child(part)
             else:
                 return False
@@ -163,6 +164,11 @@ class Model(Generic[_M]):
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
         return [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
+
+
+def _may_be_folder(shape: key_shapes.Shape) -> bool:
+    has_untyped_alternative = True in shape.schemas or any(map(_TYPING.isdisjoint, shape.parts))
+    return shape.is_untyped or has_untyped_alternative or "object" in shape.types
 
 
 def _describe_safely(error: object) -> str:

@@ -244,3 +244,15 @@ def test_a_text_that_spells_another_type_draws_a_warning():
     untyped, null = folders.load(model, texts)[1]
     assert untyped.endswith(": options/debug, options/hosts")
     assert null.endswith(": name")
+
+
+@pytest.mark.parametrize(
+    ("kind", "texts", "expected"),
+    [
+        (str | Any, {"f/a": "1"}, {"a": "1"}),
+        (Mirror | Any, {"f/host/a": "1"}, {"host": {"a": "1"}}),
+        (pydantic.json_schema.SkipJsonSchema[int], {"f": "x"}, 1),
+    ],
+)
+def test_an_untyped_alternative_takes_a_folder_and_a_field_outside_the_schema_takes_no_key(kind, texts, expected):
+    assert folders.load(pydantic.create_model("Settings", f=(kind, 1)), texts)[0].f == expected
