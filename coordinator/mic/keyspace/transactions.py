@@ -182,11 +182,11 @@ class Keyspace:
 
         Any other error of the store means that nothing was written.
         """
-        await self._lock.enter_for(arguments.success + arguments.failure)
+        ticket = await self._lock.enter_for(arguments.success + arguments.failure)
         try:
             return await self._commit_in_slot(arguments, request, by_server=by_server)
         finally:
-            self._lock.leave()
+            self._lock.leave(ticket)
 
     async def _commit_in_slot(self, arguments: Branches, request: str, *, by_server: bool = False) -> port.TxnResult:
         try:
@@ -241,11 +241,11 @@ class Keyspace:
             if reservation is not None:
                 reservation.revision = revision
                 self.usage.release(reservation)
-            self._lock.leave()
+            self._lock.leave(ticket)
             on_finished(None if result is None else revision)
 
         self.started_puts += 1
-        self._lock.enter()
+        ticket = self._lock.enter((put,))
         replica.submit(commands.Txn(conditions, operations + entries), finish)
         return True
 

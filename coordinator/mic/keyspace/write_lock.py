@@ -42,44 +42,60 @@ class WriteLock:
         self._inside = 0
         self._left: anyio.Event | None = None
         self.holds: list[Hold] = []
+        self._writes: dict[object, Sequence[commands.Operation]] = {}
+        """The operations of the shared holders that a new hold may have to wait for, by their tickets."""
+        self._awaited: dict[object, anyio.Event] = {}
 
-    async def __aenter__(self) -> None:
+    async def _wait_for_turn(self) -> None:
         if self._turn.locked():
             async with self._turn:
                 pass
-        self.enter()
+
+    async def __aenter__(self) -> None:
+        await self._wait_for_turn()
+        self._inside += 1
 
     async def __aexit__(self, *_exc: object) -> None:
         self.leave()
 
-    async def enter_for(self, operations: Sequence[commands.Operation]) -> None:
-        """Wait until no hold blocks the operations, and then hold the lock in shared mode until `leave`."""
-        await self.__aenter__()
+    async def enter_for(self, operations: Sequence[commands.Operation]) -> object:
+        """Wait until no hold blocks the operations, and then `enter`."""
+        await self._wait_for_turn()
         while self.holds and (hold := next((one for one in self.holds if one.blocks(operations)), None)):
-            self.leave()
             await hold.ended.wait()
-            await self.__aenter__()
+            await self._wait_for_turn()
+        return self.enter(operations)
 
     @contextlib.asynccontextmanager
     async def hold(self, prefix: bytes) -> AsyncIterator[Hold]:
-        """Wait for the writes in progress, and keep later ones away from the keys with a prefix."""
+        """Wait for the writes in progress to the keys with a prefix, and keep later ones away from those keys."""
         while other := next((one for one in self.holds if one.blocks([commands.delete_prefix(prefix)])), None):
             await other.ended.wait()
         self.holds.append(hold := Hold(prefix))
         try:
-            async with self.exclusive():
+            for ticket in [ticket for ticket, operations in self._writes.items() if hold.blocks(operations)]:
+                if ticket in self._writes:
+                    await self._awaited.setdefault(ticket, anyio.Event()).wait()
+            async with self._turn:  # an exclusive write in progress may change any key
                 hold.is_broken = False
             yield hold
         finally:
             self.holds.remove(hold)
             hold.ended.set()
 
-    def enter(self) -> None:
-        """Hold the lock in shared mode until `leave`. This is allowed only while `is_exclusive` is false."""
+    def enter(self, operations: Sequence[commands.Operation]) -> object:
+        """Hold the lock in shared mode, and return the ticket for `leave`. This is allowed only while `is_exclusive` is
+        false and no hold blocks the operations.
+        """
         self._inside += 1
+        self._writes[ticket := object()] = operations
+        return ticket
 
-    def leave(self) -> None:
+    def leave(self, ticket: object = None) -> None:
         self._inside -= 1
+        self._writes.pop(ticket, None)
+        if ticket in self._awaited:
+            self._awaited.pop(ticket).set()
         if self._left is not None:
             self._left.set()
 

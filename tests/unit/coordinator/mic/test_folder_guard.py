@@ -1,5 +1,7 @@
 """A transaction with a folder guard notices every change of the folder that matters, and no other."""
 
+import types
+
 import anyio
 import msgspec
 import pytest
@@ -110,3 +112,47 @@ async def test_malformed_guards_are_rejected(world):
         await world.call(V.KV_TXN, kv.Txn(folder=guard, success=(put,)), "usage")
     await world.call(V.KV_TXN, kv.Txn(schema=owned_world.change({})), "usage")
     await world.write(guard, {"b": ""}, "not_allowed", token=await world.account("eve", "kv:shop/b:rw"))
+
+
+@pytest.mark.parametrize(("slow", "waits"), [("shop/b", True), ("other/b", False)])
+async def test_a_hold_waits_only_for_the_writes_in_progress_to_its_folder(world, monkeypatch, slow, waits):
+    space, resume, held = world.served.ctx.kv, anyio.Event(), anyio.Event()
+    commit = space._commit_in_slot
+
+    async def commit_slowly(arguments, *others, **options):
+        if arguments.success[0].key.endswith(b"/b"):
+            await resume.wait()
+        return await commit(arguments, *others, **options)
+
+    async def hold():
+        async with space.hold(b"/kv/shop/"):
+            held.set()
+
+    monkeypatch.setattr(space, "_commit_in_slot", commit_slowly)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(space.commit, transactions.Branches(success=(commands.put(f"/kv/{slow}".encode(), b""),)))
+        await anyio.wait_all_tasks_blocked()
+        tasks.start_soon(hold)
+        await anyio.wait_all_tasks_blocked()
+        with anyio.fail_after(10):
+            await world.put("third/a")
+        assert held.is_set() != waits
+        resume.set()
+    assert held.is_set()
+
+
+async def test_a_hold_waits_for_a_started_put(world, monkeypatch):
+    space, finishes, outcomes = world.served.ctx.kv, [], []
+    monkeypatch.setattr(space, "replica", types.SimpleNamespace(submit=lambda _txn, finish: finishes.append(finish)))
+    monkeypatch.setattr(space, "_can_lose_results", False)
+    assert space.start_put(commands.put(b"/kv/shop/b", b""), "", outcomes.append)
+
+    async def hold():
+        async with space.hold(b"/kv/shop/"):
+            outcomes.append("held")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(hold)
+        await anyio.wait_all_tasks_blocked()
+        finishes[0](None)
+    assert outcomes == [None, "held"]
