@@ -183,7 +183,18 @@ class Folder:
             message = "" if key.endswith(b"/") and not value else rules  # Consul writes such a key for a folder
         else:
             message = self._explain_name(key) if rules.schema is False else rules.problem(value)
-        return Problem(upward_keys.format_key(key), message) if message else None
+        return self._without_secret(key, message) if message else None
+
+    def _without_secret(self, key: bytes, message: str) -> Problem:
+        """Within a `writeOnly` field, a name that the schema does not list is a part of the field's value."""
+        shape, parts = self.shape, key[len(self.prefix) :].split(b"/")[: key_tree.MAX_DEPTH + 1]
+        for depth, name in enumerate(part.decode(errors="replace") for part in parts):
+            if shape.is_secret and name and name not in shape.names:
+                key = self.prefix + b"/".join(parts[:depth])
+                message = owned_rules.WRITE_ONLY if self.owned else "a key within this writeOnly field breaks a rule"
+                break
+            shape = shape.child(name)
+        return Problem(upward_keys.format_key(key), message)
 
     def _explain_name(self, key: bytes) -> str:
         path = tuple(key[len(self.prefix) :].decode().split("/"))
@@ -225,7 +236,7 @@ class Folder:
         if found and not rules.errors(key_tree.decode_folder(texts, rules.schema, self._accepts_name), items):
             return
         for place, sentence in found:
-            yield Problem(upward_keys.format_key(prefix + "".join(f"{part}/" for part in place).encode()), sentence)
+            yield self._without_secret(prefix + "".join(f"{part}/" for part in place).encode(), sentence)
 
 
 def parse_schema(text: str) -> Mapping[str, Any]:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from tiercast.api import findings
 from tiercast.common import key_shapes, key_tree, wording
 
-_WRITE_ONLY: Final = (
+WRITE_ONLY: Final = (
     "a writeOnly field cannot be stored in a key; store it with `tiercast secret put`, or pass it in the program's "
     "environment"
 )
@@ -26,13 +26,13 @@ def name_problem(shape: key_shapes.Shape, path: Sequence[str]) -> str:
         if not shape.allows(name):
             return _unknown(shape, name)
         shape = shape.child(name)
-    return _WRITE_ONLY if shape.is_secret else ""
+    return WRITE_ONLY if shape.is_secret else ""
 
 
 def value_problem(shape: key_shapes.Shape, value: object, place: findings.Path = ()) -> str:
     """Return the first unknown name or `writeOnly` field within a JSON value, or an empty text."""
     if shape.is_secret:
-        return at(place, _WRITE_ONLY)
+        return at(place, WRITE_ONLY)
     if shape.parts and isinstance(value, dict | list):
         for name, item in value.items() if isinstance(value, dict) else enumerate(value):
             if isinstance(name, str) and not shape.allows(name):

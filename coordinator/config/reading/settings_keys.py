@@ -77,13 +77,23 @@ class Place(NamedTuple):
 
     name: str
     schema: Schema
+    secret: str | None = None
+    """The enclosing `writeOnly` field. The names within it are part of its value."""
+
+    @property
+    def shown(self) -> str:
+        return self.name if self.secret is None else self.secret
+
+    @property
+    def is_secret(self) -> bool:
+        return self.secret is not None or self.schema.shape.is_secret
 
     def child(self, name: str, siblings: key_shapes.Shape) -> "Place":
         """`siblings` is the shape of this place, narrowed by all names that it has."""
         shape = siblings if siblings.allows(name) else self.schema.shape
         is_known = self.schema is not NO_SCHEMA and shape.allows(name)
         schema = Schema(shape.child(name), self.schema.is_owned) if is_known else NO_SCHEMA
-        return Place(f"{self.name}/{name}" if self.name else name, schema)
+        return Place(f"{self.name}/{name}" if self.name else name, schema, self.shown if self.is_secret else None)
 
 
 class Conversion:
@@ -120,8 +130,8 @@ class Conversion:
                 self.add(below, child)
             else:
                 hint = "a name must be a non-empty text without a slash; write a folder as a nested mapping"
-                where = f" in {place.name + '/'!r}" if place.name else ""
-                self._reject(below, f"invalid name {name!r}{where}", hint, at_key=True)
+                where = f" in {place.shown + '/'!r}" if place.shown else ""
+                self._reject(below, f"invalid name{'' if place.is_secret else f' {name!r}'}{where}", hint, at_key=True)
 
     def _entries(self, node: Node, place: Place) -> Iterator[tuple[str, Place]]:
         texts = {name: one.text for name, one in node.value.items()}
@@ -158,7 +168,7 @@ class Conversion:
             return {name: self._typed(node.value[name], child) for name, child in entries.items()}
         if isinstance(node.value, list):
             shapes = map(place.schema.shape.item, range(len(node.value)))
-            places = (Place(place.name, Schema(shape, is_owned=True)) for shape in shapes)
+            places = (place._replace(schema=Schema(shape, is_owned=True)) for shape in shapes)
             return list(map(self._typed, node.value, places))
         value = self._meaning(node, place)
         return msgspec.Raw(node.text) if _is_number(value) and _JSON_NUMBER.fullmatch(node.text) else value
@@ -181,7 +191,7 @@ class Conversion:
         arriving = shape.decode(text)
         if is_owned and arriving is None and value is not None and "string" in shape.types:
             hint = "for null, remove the quotes"
-            self._reject(node, f"{place.name} is optional, so a program would read this text as null", hint)
+            self._reject(node, f"{place.shown} is optional, so a program would read this text as null", hint)
         elif value is None and arriving is not None:
             self._warn(_NULL, place)
         elif not _is_same(arriving, value) and shape.types > {"string"} and _formats(shape) != {"decimal"}:
@@ -245,7 +255,7 @@ class Conversion:
                 self._warn(_DEFAULT, place.child(name, shape))
 
     def _warn(self, form: str, place: Place) -> None:
-        self._warned.setdefault(form, {})[place.name] = None
+        self._warned.setdefault(form, {})[place.shown] = None
 
     def _reject(self, node: Node, message: str, hint: str = "", *, at_key: bool = False) -> None:
         mark = node.mark

@@ -84,11 +84,13 @@ def _read_layers(console: session.Session, files: Sequence[str], folder: str, sc
     try:
         return kv_file.read([_read_file(console, one) for one in files])
     except findings.InvalidError as error:
-        texts, error.texts = error.texts, {}
+        may_quote = False
         with contextlib.suppress(errors.TiercastError):
             schemas = schema, *(one.text for one in kv_schemas.read(console, folder).stored)
-            error.texts = {} if any("writeOnly" in text for text in schemas) else texts
-        raise
+            may_quote = not any("writeOnly" in text for text in schemas)
+        if may_quote:
+            raise
+        raise findings.InvalidError(list(map(kv_file.without_quotations, error.findings)), {}) from None
 
 
 def _plan(

@@ -56,6 +56,14 @@ def _read_one(file: str, text: str) -> settings_keys.Node:
     return _to_node(file, part.value, part.marks())
 
 
+def without_quotations(found: findings.Finding) -> findings.Finding:
+    """Return an error of `read` without any part of the file. Only the messages about syntax are fixed texts."""
+    is_fixed = found.message.startswith("syntax: ") and "*" not in found.message
+    message = found.message if is_fixed else "this entry is invalid, such as a repeated name, a tag or an unknown alias"
+    hint = "details are hidden, because the file may contain a password; put a text with special characters in quotes"
+    return findings.Finding(found.rule, found.severity, (), message, hint, found.file, found.line, found.column)
+
+
 def _to_node(file: str, value: Any, mark: positions.PositionNode) -> settings_keys.Node:  # noqa: ANN401 parsed data
     if isinstance(mark.below, dict):
         value = {name: _to_node(file, value[name], below) for name, below in mark.below.items()}

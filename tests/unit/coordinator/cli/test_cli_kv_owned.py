@@ -191,6 +191,18 @@ async def test_no_error_about_an_owned_folder_shows_a_password(world, text):
     assert (done.exit, "walrus" in done.out + done.stderr) == (3, False), done
 
 
+@pytest.mark.parametrize("is_owned", [True, False])
+async def test_no_message_quotes_a_password_that_yaml_reads_as_something_else(world, is_owned):
+    if not is_owned:
+        keys = model.Keys(schemas={"shop/": SECRET})
+        assert (await world.apply(world.served, msgspec.structs.replace(history_world.document(), keys=keys)))[0] == ""
+    values = "*walrus", "!walrus x", "{walrus}", "{walrus, walrus}", "{walrus/1}", "{walrus: {a: 1}}", "[{walrus: 1}]"
+    for text in (*(f"password: {value}" for value in values), "password:walrus\nname: a"):
+        done = await world.kv_apply(text, "--dry-run", schema=SECRET if is_owned else None)
+        assert "walrus" not in done.out + done.stderr, text
+        assert done.exit == 3 or "[" in text, done
+
+
 async def test_a_rejection_fails_every_wait_until_the_hint_is_followed(world):
     good = await world.write("port: 1", schema=SHOP)
     bad = await world.write("port: 100")
