@@ -135,8 +135,9 @@ async def list_readers(
 
 
 def _describe(found: _Found, readable: tuple[bytes, ...], now: float) -> tuple[readers.Reader, ...]:
-    """A reason can quote any value of the program's folder, so only a reader of that whole folder gets it."""
-    first = heapq.nsmallest(LISTED, found, key=lambda one: (_ORDER[one[0]], one[2].ack.host, one[2].ack.pid))
+    """Only a reader of a program's whole folder learns who the program is, and its reason, which can quote a value."""
+    visible = (one for one in found if one[2].ack.prefix.encode().startswith(readable))
+    first = heapq.nsmallest(LISTED, visible, key=lambda one: (_ORDER[one[0]], one[2].ack.host, one[2].ack.pid))
     return tuple(
         readers.Reader(
             prefix=(ack := entry.ack).prefix,
@@ -146,7 +147,7 @@ def _describe(found: _Found, readable: tuple[bytes, ...], now: float) -> tuple[r
             state=state,
             revision=ack.revision,
             rejected=ack.rejected,
-            reason=ack.reason if ack.reason and ack.prefix.encode().startswith(readable) else "",
+            reason=ack.reason,
             age_s=round(now - entry.reported_at, 1),
         )
         for state, _, entry in first

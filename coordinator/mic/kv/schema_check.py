@@ -5,6 +5,7 @@ import functools
 import anyio.to_thread
 import msgspec
 
+from coordinator.config.key_schemas import checking, excerpts
 from coordinator.mic.keyspace import key_access, owned_folders, schema_problems
 from coordinator.mic.kv import guarded, operations
 from coordinator.mic.request import context
@@ -52,18 +53,24 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
 async def list_schemas(
     ctx: context.RequestContext, caller: context.Caller, request: kv.ReadSchemas
 ) -> kv.FolderSchemas:
-    """Return the schemas at, above and below a prefix. Raises `NotAllowedError` unless the caller may read it."""
+    """Return the schemas at, above and below a prefix. Raises `NotAllowedError` unless the caller may read it. Of a
+    folder that the caller cannot read in full, the schema has only the rules for the prefix.
+    """
     access = operations.Access(ctx, caller)
     key, space = access.prefix(request.key, "", writes=False), access.space
     await space.load_schemas()
-    found = [
-        kv.FolderSchema(prefix=one.prefix.decode(), text=one.text.decode(), owned=True)
-        for one in space.owned.overlapping(key)
-    ]
-    found += (
-        kv.FolderSchema(prefix=prefix.decode(), text=msgspec.json.encode(space.schemas.written(prefix)).decode())
-        for prefix in space.schemas.prefixes
-        if owned_folders.overlap(key, prefix)
-    )
+    texts = [(one.prefix, one.text, True) for one in space.owned.overlapping(key)]
+    written = (prefix for prefix in space.schemas.prefixes if owned_folders.overlap(key, prefix))
+    texts += ((prefix, msgspec.json.encode(space.schemas.written(prefix)), False) for prefix in written)
+    readable, found = access.rights.prefixes(writes=False), []
+    for prefix, whole, owned in texts:
+        is_whole = prefix.startswith((key, *readable))
+        text = whole if is_whole else await anyio.to_thread.run_sync(_excerpt, whole, key.removeprefix(prefix))
+        found.append(kv.FolderSchema(prefix=prefix.decode(), text=text.decode(), owned=owned))
     access.charge(sum(len(one.text) for one in found) // operations.EVENT_BYTES)
     return kv.FolderSchemas(schemas=tuple(found))
+
+
+def _excerpt(text: bytes, prefix: bytes) -> bytes:
+    shape = checking.Folder(b"", msgspec.json.decode(text)).shape
+    return msgspec.json.encode(excerpts.excerpt(shape, prefix.decode(errors="replace")))

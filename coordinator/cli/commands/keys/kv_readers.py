@@ -165,7 +165,7 @@ def _describe_programs(state: readers.Readers, wait_s: float) -> Iterator[str]:
                 f"{opening} {one.program} on {one.host} (pid {one.pid}), which {uses}{reason}"
             )
         if total > len(listed):
-            yield f"{opening} {wording.count(total - len(listed), 'more program')}"
+            yield f"{opening} {wording.count(total - len(listed), 'more program' if listed else 'program')}"
 
 
 def _describe_gaps(state: readers.Readers) -> Iterator[str]:

@@ -295,3 +295,24 @@ async def test_a_document_cannot_let_servers_write_in_an_owned_folder(world):
     await world.write("port: 1", schema=SHOP)
     document = msgspec.structs.replace(history_world.document(), keys=model.Keys(report=("shop/{server}/",)))
     assert (await world.apply(world.served, document))[0] == "refused"
+
+
+async def test_a_token_for_a_subfolder_learns_only_its_rules_and_still_applies_and_waits(world):
+    public = {"properties": {"tls": {"$ref": "#/$defs/Flag"}, "pin": {"writeOnly": True}}}
+    definitions = {"Public": public, "Flag": {"type": "boolean"}, "Margin": {"default": "walrus"}}
+    fields = {"pub": {"$ref": "#/$defs/Public"}, "billing": {"$ref": "#/$defs/Margin"}}
+    good = await world.write("pub: {tls: false}", schema={"properties": fields, "$defs": definitions})
+    token = await world.account("part", "kv:shop/pub/:rw")
+    for key in ("shop/pub/", "shop/pub/t", "shop/pub/tls/a/b"):
+        text = json.dumps(await world.call(V.KV_SCHEMAS, kv.ReadSchemas(key=key), token=token))
+        assert ("boolean" in text, "walrus" in text, "billing" in text) == ("a/b" not in key, False, False)
+    world.user = token
+    bad = await world.write("tls: yes", prefix="shop/pub/")
+    assert (await world.tiercast("kv", "get", "shop/pub/tls")).out == "true\n"
+    done = await world.kv_apply("pin: *walrus", "--dry-run", prefix="shop/pub/")
+    assert (done.exit, "walrus" in done.stderr) == (3, False)
+    world.user = None
+    await world.ack(1, revision=good, rejected=bad)
+    world.user = token
+    done = await world.kv_apply("tls: yes", "--wait", prefix="shop/pub/")
+    assert (done.exit, done.out.splitlines()[-1]) == (5, "rejected by 1 program")

@@ -132,16 +132,17 @@ async def test_failed_starts_count_once_until_the_program_starts_or_the_keys_cha
     assert await system.states() == {"a": "waiting"}
 
 
-async def test_a_reason_needs_the_right_to_read_the_whole_folder_and_no_account_replaces_anothers_report(system):
+async def test_only_a_reader_of_the_whole_folder_sees_its_programs_and_no_account_replaces_anothers_report(system):
     whole, part = await system.token("whole", "kv:shop/:r"), await system.token("part", "kv:shop/web/:r")
     revision = await system.put("shop/web/a")
     await system.ack("a", whole, rejected=revision, reason="password: 1234")
     assert await system.ack("a", part, revision=revision) == "not_allowed"
     assert await system.listing(token=part) == "not_allowed"
     await system.ack("a", revision=revision)
-    for token, reason in ((whole, "password: 1234"), (part, "")):
-        listed = (await system.listing("shop/web/", token=token))["readers"]
-        assert [(one["state"], one["reason"]) for one in listed] == [("rejected", reason), ("current", "")]
+    for token, expected in ((whole, [("rejected", "password: 1234"), ("current", "")]), (part, [])):
+        answer = await system.listing("shop/web/", token=token)
+        assert [(one["state"], one["reason"]) for one in answer["readers"]] == expected
+        assert (answer["rejected"], answer["current"]) == (1, 1)
 
 
 @pytest.mark.parametrize("prefix", ["shop", "/config/", "/acks/"])
