@@ -109,7 +109,8 @@ def compare(
             expected = {step: result for step, result in expected.items() if step.partition(":")[0] in played}
         if (release, name) == (releases.V0_1, "session"):
             expected |= session_switch.expected()
-        yield from (f"{release}: {line}" for line in differences(upgrade_notes.expected(release, expected), steps))
+        expected = upgrade_notes.corrected_in_0_10(upgrade_notes.expected(release, expected))
+        yield from (f"{release}: {line}" for line in differences(expected, steps))
 
 
 def main() -> int:

@@ -62,3 +62,14 @@ def expected(release: releases.Release, recorded: dict[str, Any]) -> dict[str, A
         online, stopped = results[step]["json"]
         results[step] = results[step] | {"json": [online, stopped | {"level": "ready"}]}
     return results
+
+
+SOURCE_FILES = "every route that takes a document accepts `source.files`"
+"""The words of the upgrade notes that name the one result which 0.10.0 corrected."""
+
+
+def corrected_in_0_10(results: dict[str, Any]) -> dict[str, Any]:
+    """Replace the rejection of a request that the manual of every release describes."""
+    step = "POST /api/admin/v1/cfg/validate"
+    accepted = {"status": 200, "media type": "application/json", "json": {"valid": False}}
+    return results | {step: accepted} if step in results else results

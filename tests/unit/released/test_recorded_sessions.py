@@ -83,7 +83,7 @@ def test_every_release_belongs_to_one_group_of_sessions():
 @pytest.mark.parametrize("name", ["session", "states"])
 def test_a_shared_run_is_compared_with_the_recording_of_each_release(name):
     group = session.GROUPS[-1]
-    steps = group[-1].read(name)
+    steps = upgrade_notes.corrected_in_0_10(group[-1].read(name))
     assert list(session.compare(group, name, steps)) == []
     step = next(iter(steps))
     steps[step]["exit"] = 99
@@ -100,3 +100,4 @@ def test_the_manual_names_every_accepted_difference():
     assert [row for row in upgrade_notes.MODE_0_2.values() if row not in table] == []
     assert [one.note for one in upgrade_notes.CORRECTIONS if one.note not in notes] == []
     assert upgrade_notes.STOPPED_SERVER in notes
+    assert upgrade_notes.SOURCE_FILES in notes
