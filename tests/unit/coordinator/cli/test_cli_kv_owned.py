@@ -206,8 +206,8 @@ async def test_no_message_quotes_a_password_that_yaml_reads_as_something_else(wo
 async def test_a_rejection_fails_every_wait_until_the_hint_is_followed(world):
     good = await world.write("port: 1", schema=SHOP)
     bad = await world.write("port: 100")
-    await world.ack(1, revision=bad)
-    await world.ack(2, revision=good, rejected=bad, reason="port:\ntoo high")
+    await world.ack(1, revision=bad, keys=1)
+    await world.ack(2, revision=good, rejected=bad, keys=1, reason="port:\ntoo high")
     done = await world.kv_apply("port: 100", "--wait")
     assert (done.exit, done.out.splitlines()[1:]) == (
         5,
@@ -312,7 +312,7 @@ async def test_a_token_for_a_subfolder_learns_only_its_rules_and_still_applies_a
     done = await world.kv_apply("pin: *walrus", "--dry-run", prefix="shop/pub/")
     assert (done.exit, "walrus" in done.stderr) == (3, False)
     world.user = None
-    await world.ack(1, revision=good, rejected=bad)
+    await world.ack(1, revision=good, rejected=bad, keys=1)
     world.user = token
     done = await world.kv_apply("tls: yes", "--wait", prefix="shop/pub/")
     assert (done.exit, done.out.splitlines()[-1]) == (5, "rejected by 1 program")

@@ -132,6 +132,12 @@ async def test_failed_starts_count_once_until_the_program_starts_or_the_keys_cha
     assert await system.states() == {"a": "waiting"}
 
 
+async def test_a_program_that_has_exited_because_of_the_current_keys_does_not_fall_silent(system):
+    await system.ack("a", rejected=await system.put("shop/a"), closed=True)
+    system.skip(2 * reader_table.SILENT_S)
+    assert await system.states() == {"a": "rejected"}
+
+
 async def test_only_a_reader_of_the_whole_folder_sees_its_programs_and_no_account_replaces_anothers_report(system):
     whole, part = await system.token("whole", "kv:shop/:r"), await system.token("part", "kv:shop/web/:r")
     revision = await system.put("shop/web/a")
