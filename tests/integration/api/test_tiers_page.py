@@ -50,6 +50,7 @@ def test_a_draft_is_uploaded_validated_and_applied_and_the_coordinator_moves_to_
 
         moved = BLOCKS["yaml"].replace("10.1.0.11", C1.address).replace("10.2.0.11", N1.address)
         (world.root / "system.yaml").write_text(moved)
-        assert "the store is copied to n1" in succeed(world, "apply", "system.yaml", "--yes")
+        assert "the store is copied to n1" in succeed(world, "plan", "system.yaml")
+        succeed(world, "apply", "system.yaml", "--yes")
         world.cut_power(["c1"])
         assert succeed(world, "kv", "get", "kept").strip() == "yes"
