@@ -5,6 +5,7 @@ Uses pydantic only if the program has imported it.
 import dataclasses
 import re
 import sys
+import typing
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -12,6 +13,18 @@ import msgspec
 
 _Path = Sequence[str | int]
 _ALIASES: Final = "x-aliases"  # for each field with several names, those that no other field reads, the preferred first
+
+
+def has_pydantic_fields(kind: object, above: tuple[object, ...] = ()) -> bool:
+    """Return whether a plain dataclass has aliases or constraints, at any depth, that only pydantic would apply."""
+    parts: Sequence[object] = typing.get_args(kind)
+    if isinstance(kind, type) and dataclasses.is_dataclass(kind) and kind not in above:
+        hints = typing.get_type_hints(kind, include_extras=True)
+        parts = [one for field in dataclasses.fields(kind) for one in (hints[field.name], field.default)]
+    is_marker = type(kind).__module__.partition(".")[0] in {"pydantic", "annotated_types"} and not hasattr(
+        kind, "get_secret_value"
+    )
+    return is_marker or any(has_pydantic_fields(part, (*above, kind)) for part in parts)
 
 
 def pydantic_schema(adapter: Any) -> dict[str, Any]:  # noqa: ANN401 pydantic is optional

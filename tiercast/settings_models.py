@@ -57,7 +57,7 @@ class Model(Generic[_M]):
         is_pydantic = hasattr(model, "__pydantic_validator__")
         _check_kind(model, is_pydantic=is_pydantic)
         try:
-            if is_pydantic:
+            if is_pydantic or ("pydantic" in sys.modules and settings_fields.has_pydantic_fields(model)):
                 self._adapter = sys.modules["pydantic"].TypeAdapter(model)
                 self._schema = settings_fields.pydantic_schema(self._adapter)
             else:

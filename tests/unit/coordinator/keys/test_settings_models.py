@@ -256,3 +256,21 @@ def test_a_text_that_spells_another_type_draws_a_warning():
 )
 def test_an_untyped_alternative_takes_a_folder_and_a_field_outside_the_schema_takes_no_key(kind, texts, expected):
     assert folders.load(pydantic.create_model("Settings", f=(kind, 1)), texts)[0].f == expected
+
+
+@dataclasses.dataclass
+class AnnotatedPool:
+    workers: Annotated[pydantic.PositiveInt, pydantic.Field(validation_alias="processes")] = 1
+
+
+@dataclasses.dataclass
+class AssignedPool:
+    workers: int = pydantic.Field(1, gt=0, validation_alias="processes")
+
+
+@pytest.mark.parametrize("pool", [AnnotatedPool, AssignedPool])
+def test_a_plain_dataclass_keeps_the_aliases_and_constraints_of_pydantic(pool):
+    assert folders.load(pool, {"processes": "4"}) == (pool(4), [])
+    outer = dataclasses.make_dataclass("Outer", [("pools", dict[str, pool | None])])
+    assert folders.load(outer, {"pools/a/processes": "4"})[0].pools == {"a": pool(4)}
+    assert "greater than 0" in rejection(outer, {"pools/a/processes": "0"}).message
