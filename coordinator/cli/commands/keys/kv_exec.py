@@ -54,7 +54,8 @@ class Variables:
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 as above
         nulls = wording.listing(key for key in sorted(texts) if texts[key] == "null")
-        found = [f"these keys are passed as the text null, because a variable cannot be null: {nulls}"] if nulls else []
+        how = 'the text null, which pydantic-settings reads with env_parse_none_str="null"'
+        found = [f"a variable cannot be null, so these keys are passed as {how}: {nulls}"] if nulls else []
         return found + [
             f"the program will read other levels in the key {key}, because its name contains {self._separator}"
             for key in sorted(texts)
