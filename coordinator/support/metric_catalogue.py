@@ -152,6 +152,8 @@ SYSTEM = {
     "server_keys_limit": Metric(
         "The limits of `server_keys_usage`. The limit of a prefix falls as the other prefixes grow.", ("resource",)
     ),
+    "kv_usage": Metric("The number of `owned_folders`", ("resource",)),
+    "kv_limit": Metric("The limit of `kv_usage`", ("resource",)),
     "kv_keys": Metric("The number of keys in the key-value store, including the entries of their histories"),
     "kv_quota_keys": Metric("The quota for the number of keys"),
     "store_database_bytes": Metric("With a store in etcd, the size of its database file"),

@@ -36,6 +36,7 @@ DIRECT_PORT: Final = Scope("direct_port", "direct-port-", "the port for direct c
 
 RELAY_PORT: Final = Scope("relay_port", "", "the relay's etcd port")
 SERVER_KEYS: Final = Scope("server_keys", "server-keys-", "the space for servers' keys", "tiercast kv usage")
+STORE: Final = Scope("kv", "", "the key-value store", "tiercast kv usage")
 
 
 class Usage(NamedTuple):
@@ -81,6 +82,7 @@ def measure_coordinator(ctx: context.RequestContext) -> Iterator[Usage]:
             amount, site = max(((total[column], site) for site, total in totals.items()), default=(0, ""))
             yield Usage(SITE, f"published {noun}", amount, limit, site)
         yield from _measure_server_keys(space.server_keys)
+        yield Usage(STORE, "owned folders", len(space.usage.owned.prefixes), limits.KV_OWNED_FOLDERS, "the store")
     for meter in ctx.component(Ports).meters.values():
         yield from meter()
 

@@ -24,6 +24,7 @@ MIB = 1024 * 1024
 CEILINGS = [
     ("KV_QUOTA_BYTES", "kv", "kv_size_bytes", "", "quota"),
     ("KV_KEYS", "kv", "kv_keys", "", "keys"),
+    ("KV_OWNED_FOLDERS", "kv", "kv_usage", "owned_folders", "owned-folders"),
     ("KV_WATCHES", "kv", "account_usage", "watches", "watches"),
     ("KV_LEASES", "kv", "account_usage", "leases", "leases"),
     ("WAITING_REQUESTS", "kv", "account_usage", "waiting_requests", "waiting-requests"),
