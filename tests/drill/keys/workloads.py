@@ -201,6 +201,8 @@ async def attach_keys(program):
             await program.result(client.put(key, "", lease=lease.id))
             item = await program.result(client.get(key))
             assert not lease.alive or item, "a live lease has lost its key"
+            assert not lease.left_s or item, "a lease has lost its key before its time"
+            assert lease.left_s <= LEASE_TTL_S
             if not program.is_async:
                 lease.revoke()
                 assert lease.wait_lost(0)

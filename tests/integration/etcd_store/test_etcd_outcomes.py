@@ -15,9 +15,15 @@ FULL = messages.ErrorResponse(8, "etcdserver: mvcc: database space exceeded")
 PUT = (commands.put(b"/k", b"1"),)
 
 
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with etcd_cluster.running(tmp_path_factory.mktemp("etcd") / "c") as running:
+        yield running
+
+
 @pytest.fixture
-async def store():
-    async with await etcd_cluster.shared(1).store(f"/t-{etcd_cluster.RANDOM.token(4)}", grpc=False) as opened:
+async def store(cluster):
+    async with await cluster.store(f"/t-{etcd_cluster.RANDOM.token(4)}", grpc=False) as opened:
         opened.gateway.patience_s = etcd_cluster.START_S
         yield opened
 
@@ -86,11 +92,11 @@ async def test_the_outcome_at_a_full_etcd_is_unknown_without_a_readable_record(s
 
 
 @pytest.mark.parametrize("executes", [True, False])
-async def test_a_restore_into_a_full_etcd_fails_only_if_the_old_keys_stay(store, monkeypatch, executes):
+async def test_a_restore_into_a_full_etcd_fails_only_if_the_old_keys_stay(cluster, store, monkeypatch, executes):
     await store.commit(commands.Txn(success=PUT))
     report_full(store, monkeypatch, executes=executes)
     (outcome,) = await asyncio.gather(store.replace_content(()), return_exceptions=True)
-    async with await etcd_cluster.shared(1).store(store.gateway.access.address.prefix) as reopened:
+    async with await cluster.store(store.gateway.access.address.prefix) as reopened:
         assert isinstance(outcome, errors.NoSpaceError) == (await reopened.get(b"/k") is not None) == (not executes)
 
 
