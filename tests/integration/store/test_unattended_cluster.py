@@ -143,7 +143,8 @@ def test_members_wait_for_each_other_rejoin_with_an_empty_volume_and_serve_the_e
 def check_application(cluster, member):
     app = manifests.Manifest("app.yaml", cluster.volumes, {"/dev/shm/started": cluster.volumes["data"] / "started"})
     token = app.prepare(member)
-    with cluster.client.spawn(*app.argv, stdout=subprocess.PIPE) as program:
+    argv = (installation.python() if word == "python3" else word for word in app.argv)  # the image's has the package
+    with cluster.client.spawn(*argv, stdout=subprocess.PIPE) as program:
         try:
             assert program.stdout.readline() == "Shop(colour='green')\n"
             member.tiercast("kv", "put", "shop/colour", "red")

@@ -108,8 +108,9 @@ async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibi
 
 async def test_text_of_users_stays_text_on_every_page(chromium):
     mic = browser.Mic()
+    binary = (base.Verb.SECRET_REVEAL, base.Verb.REVEAL_FOLDER)
     for verb, answer in mic.answers.items():
-        if isinstance(answer, msgspec.Struct) and verb != base.Verb.SECRET_REVEAL:  # its value is binary
+        if isinstance(answer, msgspec.Struct) and verb not in binary:
             mic.answers[verb] = msgspec.json.decode(msgspec.json.encode(hostile(plain(answer))), type=type(answer))
     mic.revisions[41] = msgspec.structs.replace(mic.revisions[41], files=(base.File(HOSTILE, HOSTILE),))
     async with chromium.opened(mic) as person:
