@@ -270,6 +270,15 @@ def _outbox_send(run: saved.Saved) -> Table:
     return table
 
 
+def _settings(run: saved.Saved) -> Table:
+    ours = _find(run, "tiercast, one change *", "last_ack_ms", _MS)
+    table: list[Sequence[Cell]] = [("From the write to the last acknowledgement", "Tiercast", "etcd", "Ratio")]
+    for name, title in (("etcd", "etcd's watchers in threads"), ("aetcd", "etcd's watchers in shared event loops")):
+        theirs = _find(run, f"{name}, one change *", "last_ack_ms", _MS)
+        table.append((title, ours, theirs, _ratio(ours, theirs)))
+    return table
+
+
 Extract = Callable[[saved.Saved], Table]
 
 
@@ -301,6 +310,7 @@ TABLES: Mapping[str, Source] = {
         _list_figure(("Watcher", "From a put to the reload"), "reload_p50_ms", _with_unit("ms", 1), "(.*), put to .*"),
         ("etcd",),
     ),
+    "kv-settings": Source("kv-settings", _settings, ("etcd",)),
     "startup": Source("startup", _list_figure(("Command", "Time"), "elapsed_ms", _MS)),
     "outbox-send": Source("outbox-send", _outbox_send, ("nats",)),
     "applications": Source("applications", _applications),

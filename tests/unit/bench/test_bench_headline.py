@@ -98,6 +98,9 @@ def save_every_section(tmp_path):
         ("tiercast, 1 x 9", "branch_cpu_us_per_entry", 600),
     )
     save_chain(tmp_path, file="outbox-send", figures=sends)
+    times = {"tiercast": 8, "etcd": 10, "aetcd": 4}
+    acks = [(f"{name}, one change to 9 programs", "last_ack_ms", ms) for name, ms in times.items()]
+    save_chain(tmp_path, file="kv-settings", figures=acks)
     clients = python_client.to_figures(
         "get", 3, {"tiercast": 0.0005, "etcd3": 0.002, python_client.FASTEST: 0.001}, 0.0
     )
@@ -140,6 +143,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert "| Get | 3 | 4.00 ms | 2.00 ms | 2.00 | - | - |" in manual
     assert "| kv render | 9.0 ms |" in manual
+    assert "| etcd's watchers in threads | 8 ms | 10 ms | 0.80 |" in manual
     assert "| kv import, 20,000 keys | 2.5 s |" in manual
     assert all(f"<!-- figures: {name} -->" in manual for name in headline_tables.TABLES)
 
