@@ -235,12 +235,14 @@ class Transport:
                 answer = await self._attempt_either_path(request, to_ask, timeout_s, call)
             except errors.TiercastError as cause:
                 error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
+                original = cause
             else:
                 if answer.is_repeated and call is not None:
                     call.mark_repeated()
                 return answer
             if is_unanswered and to_ask().method != "GET":
                 error = errors.UnknownOutcomeError(f"{error.message}; the change may or may not have been made")
+                error.__cause__ = original
             if isinstance(error, errors.UnknownOutcomeError):
                 unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:

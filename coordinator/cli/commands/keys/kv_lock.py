@@ -24,7 +24,7 @@ from coordinator.cli.commands.keys import kv_programs, user_command
 from tiercast import errors, leases, transport
 from tiercast.api import kv
 from tiercast.common import wording
-from tiercast.connection import key_requests
+from tiercast.connection import api_client, key_requests
 from tiercast.connection.portable import runtimes
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
@@ -99,6 +99,8 @@ class _Lock(leases.Lock):
 
     def _explain(self, error: errors.TiercastError) -> errors.TiercastError:
         cause = self._error or error
+        if not self.revision and isinstance(cause.__cause__, api_client.ProblemError):
+            return cause.__cause__  # the web role's own response decides the exit code
         if isinstance(cause, errors.UnknownOutcomeError):
             message = f"no coordinator has responded to the request for the lock {self.shown}"
             return errors.UnknownOutcomeError(message, hint="the command was not run, so you can try again")

@@ -457,3 +457,10 @@ def test_the_key_of_a_lock_is_due_for_a_check_at_the_first_renewal(cli):
     with leases.Lease(transport.Transport(cli.system, 0.0), 30.0) as lease:
         lease.guard("job/7", 45)
         assert lease._check_due <= lease._next_renewal_at
+
+
+@pytest.mark.parametrize("verb", [Verb.KV_GRANT, Verb.KV_TXN])
+@pytest.mark.parametrize(("code", "status"), [("lost", 8), ("timed_out", 6)])
+def test_a_lock_whose_request_the_web_role_gives_up_exits_with_the_code_of_that_response(cli, verb, code, status):
+    cli.system.answers[verb] = base.Problem(code, "the coordinator has not responded")
+    assert cli.run("kv", "lock", "job", "--timeout", "3s", "--", "true").exit == status
