@@ -11,7 +11,7 @@ import pathlib
 import resource
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import click
 import msgspec
@@ -27,6 +27,12 @@ from tiercast import errors
 HEAD = ("SYSTEM AND CASE", "FIGURE", "VALUE", "A SECOND", "MACHINE")
 SYSTEMS = ("https", "etcd-api", "etcd")
 
+_Command = Callable[..., int]
+
+
+def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Callable[[_Command], _Command]:
+    return click.option(flag, type=allowed, default=default, show_default=True, help=text)
+
 
 @click.command()
 @click.option(
@@ -36,33 +42,24 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     show_default=True,
     help="How long each measurement of puts or gets lasts.",
 )
-@click.option(
-    "--events",
-    type=click.IntRange(1, 100_000),
-    default=2_000,
-    show_default=True,
-    help="The number of puts in the watch measurement.",
-)
-@click.option(
+@_count("--events", click.IntRange(1, 100_000), 2_000, "The number of puts in the watch measurement.")
+@_count(
     "--watchers",
-    type=click.IntRange(0, 2_000),
-    default=1_000,
-    show_default=True,
-    help="The number of watchers on a server's local socket. Use 0 to skip this measurement.",
+    click.IntRange(0, 2_000),
+    1_000,
+    "The number of watchers on a server's local socket. Use 0 to skip this measurement.",
 )
-@click.option(
+@_count(
     "--changes",
-    type=click.IntRange(1, 1_000),
-    default=20,
-    show_default=True,
-    help="The number of changes to send to local watchers, or to make with --published, --render or --settings.",
+    click.IntRange(1, 1_000),
+    20,
+    "The number of changes to send to local watchers, or to make with --published, --render or --settings.",
 )
-@click.option(
+@_count(
     "--failovers",
-    type=click.IntRange(0, 100),
-    default=1,
-    show_default=True,
-    help="How often the leader of three members is killed, frozen and unplugged. Use 0 to skip this.",
+    click.IntRange(0, 100),
+    1,
+    "How often the leader of three members is killed, frozen and unplugged. Use 0 to skip this.",
 )
 @click.option("--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True)
 @click.option(
@@ -104,20 +101,8 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     metavar="PROGRAMS",
     help="Measure the coordinator's CPU use for the reports of this many idle programs instead.",
 )
-@click.option(
-    "--servers",
-    type=click.IntRange(1, 5_000),
-    default=1_000,
-    show_default=True,
-    help="The number of servers for --published.",
-)
-@click.option(
-    "--sites",
-    type=click.IntRange(1, 100),
-    default=10,
-    show_default=True,
-    help="The number of sites for --published.",
-)
+@_count("--servers", click.IntRange(1, 5_000), 1_000, "The number of servers for --published.")
+@_count("--sites", click.IntRange(1, 100), 10, "The number of sites for --published.")
 @click.option(
     "--python",
     "compares_clients",
