@@ -20,6 +20,19 @@ from xdist import scheduler
 
 from tests.support import costs, own_mounts, own_network
 
+# A failed assertion in these modules without tests shows its values, as it does in a test file.
+pytest.register_assert_rewrite(
+    "tests.integration",
+    "tests.security",
+    "tests.unit",
+    "tests.simulation.raft_runs",
+    "tests.support.chain_notifications",
+    "tests.support.command_tree",
+    "tests.support.core_roles",
+    "tests.support.etcd_accounts",
+    "tests.support.etcd_shop",
+)
+
 SUITE_TIMEOUT_S = {
     "unit": 60,
     "properties": 120,

@@ -8,7 +8,7 @@ import urllib.request
 from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
-from tests.integration.examples.test_example_chain_runs import run
+from tests.integration.command_lines import run
 from tests.support import loaded_commands
 
 PLACES = {

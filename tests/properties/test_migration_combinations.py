@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 
 from coordinator import names
 from coordinator.config import expansion, model, topology, validation
+from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, mic, steps
 from coordinator.host import role_types
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tests.support import document_changes
 
 CATALOGUE = role_types.load()
 SLEEPS = ["sleep", "9"]
@@ -19,7 +20,7 @@ Plain = Any
 Change = Callable[[Plain], object]
 
 
-def _base(change: Change = dynamic_rules.nothing) -> model.Document:
+def _base(change: Change = document_changes.nothing) -> model.Document:
     def wider(plain: Plain) -> None:
         commands = {"command": SLEEPS, "standby": SLEEPS, "synced": ["true"], "promote": ["true"]}
         plain["roles"]["db"] = {"type": "process", "params": commands | {"stateful": True}}
@@ -28,7 +29,7 @@ def _base(change: Change = dynamic_rules.nothing) -> model.Document:
         plain["structure"]["north"]["n3"] = []
         change(plain)
 
-    return dynamic_rules.base(wider)
+    return document_changes.base(wider)
 
 
 def _site(plain: Plain, server: str) -> str:
@@ -150,10 +151,12 @@ KNOWN = (
 def _seen(active: model.Document, *older: model.Document, members: mic.Places | None = None) -> kinds.ObservedState:
     held = mic.member_addresses(expansion.expand(active)) if members is None else members
     everyone = frozenset({*topology.site_by_server(_base())})
-    live = [dynamic_rules.transition.DocumentInUse(names.Version(1, 9), active)]
-    live += [dynamic_rules.transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older]
+    live = [transition.DocumentInUse(names.Version(1, 9), active)]
+    live += [transition.DocumentInUse(names.Version(1, 8), document, everyone) for document in older]
     facts = {mic.FACT: mic.format_members(held)}
-    return kinds.ObservedState(CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=dynamic_rules.TODAY)
+    return kinds.ObservedState(
+        CATALOGUE, tuple(live), members=frozenset(held), facts=facts, today=document_changes.TODAY
+    )
 
 
 def _wrong(document: model.Document) -> list[str]:

@@ -13,34 +13,18 @@ from collections.abc import Iterator
 import pytest
 
 from coordinator import names
-from coordinator.hop import credentials, dial, link, serve
-from coordinator.propagation.protocol import messages
+from coordinator.hop import credentials, dial, serve
 from coordinator.store.backends.raft import listener, transport
 from coordinator.trust import authority, tls
-from tests.security import cluster, test_store_hostile_peers
+from tests.security import cluster, store_peers
 from tests.support import conditions
+from tests.support.accepting_parent import WALL, Links
 from tiercast.common import clock, limits
 
 ADDRESS = "127.0.88.6"
 WAIT_S = 60.0
-WALL = clock.SystemClock().wall()
 SPEECHES = (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", b"\x16\x03\x01\x40\x00\x01")
 """Nothing, and handshakes that never end."""
-
-
-class Links:
-    """A parent that knows whoever comes to it."""
-
-    def __init__(self) -> None:
-        self.here: list[link.Link] = []
-
-    def opened(self, made: link.Link) -> None:
-        self.here.append(made)
-        made.authenticated()
-
-    def received(self, made: link.Link, frame: messages.AnyFrame) -> None: ...
-
-    def closed(self, made: link.Link, reason: str) -> None: ...
 
 
 def open_files() -> int:
@@ -99,12 +83,12 @@ def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.
     async def main() -> None:
         held, received = (
             authority.create_authority(cluster.CLUSTER, WALL),
-            test_store_hostile_peers.FrameRecorder(),
+            store_peers.FrameRecorder(),
         )
-        me, other = test_store_hostile_peers.ME, test_store_hostile_peers.OTHER
-        own, port = authority.create_identity(held, me, WALL), test_store_hostile_peers.free_port()
+        me, other = store_peers.ME, store_peers.OTHER
+        own, port = authority.create_identity(held, me, WALL), store_peers.free_port()
         group = transport.GroupSettings(
-            {me: (ADDRESS, port), other: (ADDRESS, test_store_hostile_peers.free_port())},
+            {me: (ADDRESS, port), other: (ADDRESS, store_peers.free_port())},
             lambda: tls.server_context(own),
             lambda: tls.client_context(own),
             lambda der: tls.identity_from_der(der, cluster.CLUSTER, WALL).server_id,
@@ -115,9 +99,9 @@ def test_a_member_connects_during_a_flood_at_the_store_port(monkeypatch: pytest.
         assert accepts is not None
         with open_connections(port, 40):
             await conditions.eventually(lambda: len(accepts._pending_connections) == listener.MAX_HANDSHAKES)
-            context = test_store_hostile_peers.of(held, "c2")
+            context = store_peers.of(held, "c2")
             _, writer = await asyncio.open_connection(ADDRESS, port, ssl=context, server_hostname="")
-            writer.write(test_store_hostile_peers.hello(other) + test_store_hostile_peers.FRAME)
+            writer.write(store_peers.hello(other) + store_peers.FRAME)
             async with asyncio.timeout(WAIT_S):
                 await received.first.wait()
             await conditions.eventually(lambda: len(accepts._handshakes) <= listener.MAX_HANDSHAKES)

@@ -1,17 +1,13 @@
 """Teams keep their grants, and get no more, while a recovered revision has no source files."""
 
-import msgspec
 import pytest
 import yaml
 
 from coordinator.mic.backup import losses
 from coordinator.mic.rollout.actions import history_entries
 from coordinator.mic.rollout.reports import running_versions
-from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import keys, records
-from coordinator.store import commands
-from tests.support import granted_teams
 from tests.support.granted_teams import section, source, template
+from tests.support.restored_teams import apply, restored
 from tests.support.two_teams import BROKEN, CANARY, files, settings, site
 from tiercast.api import base, stages
 from tiercast.common import limits
@@ -20,27 +16,6 @@ pytestmark = pytest.mark.anyio
 Verb = base.Verb
 STAGED = {"rollout": CANARY}
 TWO_USERS = {"grants": {"signs": {"users": ["signs", "spare"]}}}
-
-
-async def restored(*later, backup=None, seconds=6):
-    """Apply the `later` documents, and leave the store as a restore of the earlier backup does."""
-    teams = await granted_teams.Teams().open(backup or source())
-    backed_up = teams.ctx.state.version.revision
-    for text in later:
-        await teams.change(text, seconds, at_once=True)
-    state = teams.ctx.state
-    entry = msgspec.structs.replace(state.rollouts[state.rollout], author=recovered_limits.AUTHOR)
-    lost = (commands.delete_prefix(keys.document(one)) for one in state.records if one > backed_up)
-    await teams.world.store.commit(
-        commands.Txn((), (*lost, commands.put(keys.rollout(entry.id), records.encode(entry))))
-    )
-    await teams.fail_over()
-    await teams.run(4)
-    return teams
-
-
-def apply(text, **options):
-    return Verb.APPLY, base.Apply(source=files(text), application="signs", **options)
 
 
 def both(teams):

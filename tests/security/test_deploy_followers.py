@@ -6,8 +6,7 @@ import pytest
 
 from coordinator.config import expansion
 from nodeagent.servershell.restarts import calls
-from tests.security.test_deploy_platform_changes import CALLING
-from tests.security.test_deploy_scope import HURRIED, apply, steer, teams_with
+from tests.security.team_changes import CALLING, HURRIED, apply, steer, teams_with
 from tests.support import two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings

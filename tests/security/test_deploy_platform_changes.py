@@ -7,7 +7,8 @@ import re
 import pytest
 
 from coordinator.mic.rollout.planning import owed_releases, shared_holds
-from tests.security.test_deploy_scope import (
+from tests.security.team_changes import (
+    CALLING,
     ONLY_SIGNS,
     OTHER_FONT,
     OTHER_REGION,
@@ -107,9 +108,6 @@ async def test_a_new_port_is_refused_if_its_caller_must_keep_waiting():
     await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
     assert "would hurry" in await teams.refuse(*apply(section("1", listening(9001)), urgent=True))
     await teams.succeed(*apply(section("2", listening(9000)), urgent=True))
-
-
-CALLING = template(params={"environment": {"SHOP": "{port:shop}"}})
 
 
 def shop_on(port):

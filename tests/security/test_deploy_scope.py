@@ -11,34 +11,26 @@ from coordinator.mic.artifacts import catalogue
 from coordinator.mic.jobs import run_queue, servers
 from coordinator.mic.programs import switchover
 from coordinator.store import commands
+from tests.security.team_changes import (
+    HURRIED,
+    ONLY_SIGNS,
+    OTHER_FONT,
+    OTHER_REGION,
+    USES_SHARED_VALUE,
+    apply,
+    steer,
+    teams_with,
+)
 from tests.support import artifact_trees, granted_teams, mic_world, two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import CANARY, NIGHT, files, settings
-from tiercast.api import artifacts, base, compatibility, jobs, people, programs, secrets, stages
+from tiercast.api import artifacts, base, compatibility, jobs, people, programs, secrets
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
 AT_NIGHT, STAGED = {"rollout": NIGHT}, {"rollout": CANARY}
-OTHER_REGION = {"variables": {"region": "us"}}
 NO_GRANT = {"grants": {"signs": None}}
-SHARED_VALUE = {"variables": {"font": "serif"}}
-USES_SHARED_VALUE = template(params={"environment": {"FONT": "{var:font}"}})
-ONLY_SIGNS = (SHARED_VALUE, settings(signs=USES_SHARED_VALUE))
-OTHER_FONT = {"variables": {"font": "sans"}}
-HURRIED = [{"at_once": True}, {"urgent": True}, {"window": "00:00-23:59"}, {"at_once": True, "replace": True}]
-
-
-async def teams_with(*changes):
-    return await granted_teams.Teams().open(source("1", "1", *changes))
-
-
-def apply(text, application="signs", **options):
-    return Verb.APPLY, base.Apply(source=files(text), application=application, **options)
-
-
-def steer(action, application="signs", **options):
-    return Verb.STEER, stages.Steer(action=action, any_kind=True, application=application, **options)
 
 
 def both(teams):

@@ -7,8 +7,7 @@ import pytest
 
 from coordinator.api.etcd import forwarded_calls, listener, refusals
 from coordinator.store import commands
-from tests.integration.etcd_port import test_etcd_api_programs as programs
-from tests.support import etcd_standby
+from tests.support import etcd_accounts, etcd_standby
 from tiercast.api import base, people
 
 pytestmark = pytest.mark.anyio
@@ -43,7 +42,7 @@ async def outcomes(directory, port, metadata=()):
 @pytest.mark.parametrize("sender", ["program", "server"])
 async def test_only_a_coordinator_may_name_a_client(tmp_path, sender, certificates_required):
     async with etcd_standby.running(tmp_path, certificates_required=certificates_required) as cluster:
-        await programs.as_program(cluster.shop, tmp_path / "app", "kv:/kv/app/:rw")
+        await etcd_accounts.as_program(cluster.shop, tmp_path / "app", "kv:/kv/app/:rw")
         named = (
             (forwarded_calls.CLIENT.decode(), "ipv4:127.0.0.9:1"),
             (forwarded_calls.CERTIFICATE.decode(), (tmp_path / "app" / "cert.pem").read_text().replace("\n", ",")),
@@ -73,7 +72,9 @@ async def test_a_client_has_the_same_rights_at_a_standby_as_at_the_leader(tmp_pa
         token = {"server with a token": shop.world.token.text, "server with a wrong token": "a b"}.get(client)
         await shop.world.store.commit(commands.Txn(success=(commands.Put(b"/kv/other/1", b""),)))
         if not client.startswith("server"):
-            issued = await programs.as_program(shop, tmp_path / "app", client if ":" in client else "kv:/kv/app/:rw")
+            issued = await etcd_accounts.as_program(
+                shop, tmp_path / "app", client if ":" in client else "kv:/kv/app/:rw"
+            )
         if client == "revoked":
             await shop.world.ask(shop.mic, base.Verb.TOKEN_REVOKE, people.RevokeToken(issued.id))
         metadata = [("token", token)] if token else []

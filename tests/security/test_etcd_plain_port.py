@@ -6,9 +6,7 @@ import pytest
 
 from coordinator.api.etcd import leader_route, listener
 from coordinator.domains import accounts
-from tests.integration.etcd_port import test_etcd_api_bounds as bounds
-from tests.integration.etcd_port import test_etcd_api_json as gateway
-from tests.support import conditions, etcd_standby
+from tests.support import conditions, etcd_accounts, etcd_json, etcd_standby
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 HOST = etcd_standby.HOST
@@ -26,7 +24,7 @@ async def address(cluster, request):
 
 
 def token_with(cluster, *scopes):
-    return bounds.known(cluster.shop, "app", accounts.Rank.ADMINISTRATOR, *scopes)[0].partition(":")[2]
+    return etcd_accounts.known(cluster.shop, "app", accounts.Rank.ADMINISTRATOR, *scopes)[0].partition(":")[2]
 
 
 async def test_every_method_needs_a_token_that_is_limited_to_keys(cluster, address):
@@ -89,6 +87,6 @@ async def test_a_standby_without_a_leader_is_alive_but_not_ready(cluster, monkey
     monkeypatch.setattr(leader_route, "TAKEOVER_S", 0.05)
     cluster.crash()
     plain = await cluster.standby.listen_plain(HOST, 0)
-    async with aiohttp.ClientSession(f"http://{HOST}:{plain}") as session, gateway.asking(cluster.shop) as secure:
+    async with aiohttp.ClientSession(f"http://{HOST}:{plain}") as session, etcd_json.asking(cluster.shop) as secure:
         for one in (session, secure):
             assert [(await one.get(path)).status for path in ("/livez", "/readyz")] == [200, 503]

@@ -14,7 +14,7 @@ from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, join_messages, messages
 from coordinator.trust import certificate_renewal, certificates, join_lines
-from tests.security import cluster, test_hop_proof
+from tests.security import cluster, revocations
 from tests.support import mic_world
 from tiercast.api import base, servers
 
@@ -32,7 +32,7 @@ def test_with_a_server_go_the_links_of_all_its_roles_and_of_everybody_it_spoke_f
     cluster.hear(served, 2, messages.Rollup(1, True, (messages.Row(cluster.sid("n2"), True, made.ack()),)))
     assert set(served.publisher.children) == {1, 2, 3, 4}
     assert served.convergence.facts[cluster.sid("n2")].links
-    outputs = test_hop_proof.learn(served, made, test_hop_proof.revoking(made, "n1"))
+    outputs = revocations.learn(served, made, revocations.revoking(made, "n1"))
     assert {one.link for one in outputs if isinstance(one, events.Close)} == {1, 2, 3, 4}
     assert not served.publisher.children
     assert not served.convergence.facts[cluster.sid("n2")].links, "what it told of others counts no more"

@@ -8,13 +8,14 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.propagation import master, mirror
+from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, messages, objects, permissions
 from coordinator.trust import signing
 from nodeagent.servershell import core
 from tests.security import cluster
+from tests.security.revocations import learn, revoking
 
 KINDS = cluster.KINDS
 ALLOWED_WHEN_EXPIRED = {"servers.renew"}
@@ -42,27 +43,6 @@ def machine(made: cluster.Cluster, kind: str) -> cluster.Machine:
 
 def below(parent: cluster.Machine) -> dict[names.LinkId, children.Child]:
     return parent.peers.children if isinstance(parent, core.Shell) else parent.publisher.children
-
-
-def revoking(made: cluster.Cluster, *servers: str) -> mirror.SignedTrust:
-    """Return a newer trust bundle that revokes these identities."""
-    body = msgspec.structs.replace(
-        made.trust.content, seq=made.trust.content.seq + 1, revoked=tuple(cluster.sid(one) for one in servers)
-    )
-    return mirror.SignedTrust(made.sign(objects.Kind.TRUST, body), body)
-
-
-def learn(parent: cluster.Machine, made: cluster.Cluster, trust: mirror.SignedTrust) -> tuple[object, ...]:
-    """Deliver a newer trust bundle to the parent, as happens in production."""
-    if isinstance(parent, master.Master):
-        served = msgspec.structs.replace(parent.served, content=parent.served.content.with_object(trust))
-        return parent.serve(served, 5.0)
-    link = parent.subscriber.link or cluster.linked_upwards(parent, made)
-    outputs = cluster.hear(parent, link, messages.Offer((trust.raw,), None), 5.0)
-    tickets = [one.ticket for one in outputs if isinstance(one, events.Store)]
-    for ticket in tickets:
-        outputs += parent.handle(events.StoreResult(ticket), 5.0)
-    return outputs
 
 
 # --- another key ----------------------------------------------------------------------------------------------------

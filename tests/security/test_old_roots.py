@@ -26,7 +26,7 @@ from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import journal
 from coordinator.trust import authority, certificates, signing
-from tests.security import test_store_hostile_peers
+from tests.security import store_peers
 from tests.support import conditions, mic_world
 from tiercast import errors
 from tiercast.common import clock
@@ -191,10 +191,10 @@ class Member:
         group = member_setup.group_settings(
             journal.Identity(CLUSTER, self.members[0], self.members), local_state, clock.SystemClock()
         )
-        self.port, other = test_store_hostile_peers.free_port(), test_store_hostile_peers.free_port()
+        self.port, other = store_peers.free_port(), store_peers.free_port()
         addresses = {self.members[0]: (ADDRESS, self.port), self.members[1]: (ADDRESS, other)}
         placed = msgspec.structs.replace(group, addresses=addresses)
-        self.received = test_store_hostile_peers.FrameRecorder()
+        self.received = store_peers.FrameRecorder()
         self.transport = transport.Transport(self.members[0], CLUSTER, placed, self.received, clock.SystemRandom())
 
     async def come(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -203,7 +203,7 @@ class Member:
         reader, writer = await asyncio.open_connection(ADDRESS, self.port, ssl=context, server_hostname="")
         reported = transport.Hello(transport.PROTOCOL, CLUSTER, self.members[1])
         for frame in (reported, raft.ReadIndexRequest(7)):
-            writer.write(test_store_hostile_peers.framed(msgspec.msgpack.encode(frame)))
+            writer.write(store_peers.framed(msgspec.msgpack.encode(frame)))
         return reader, writer
 
 

@@ -6,48 +6,28 @@ Whoever could speak there as a member could write anything, so no frame of anybo
 import asyncio
 import contextlib
 import ssl
-import struct
 from collections.abc import Callable
 
-import msgspec
-
-from bench import ports
-from coordinator import names
-from coordinator.store.backends.raft import messages, transport
+from coordinator.store.backends.raft import transport
 from coordinator.trust import authority, tls
 from tests.security import cluster
+from tests.security.store_peers import (
+    _HEAD,
+    _LAST,
+    ADDRESS,
+    FRAME,
+    ME,
+    OTHER,
+    WALL,
+    FrameRecorder,
+    framed,
+    free_port,
+    hello,
+    of,
+)
 from tiercast.common import clock
 
-ADDRESS = "127.0.88.3"
 CLOSED_S = 60.0
-WALL = clock.SystemClock().wall()
-_HEAD = struct.Struct("<IB")
-_LAST = 1
-
-
-class FrameRecorder:
-    def __init__(self) -> None:
-        self.frames: list[tuple[str, messages.Frame]] = []
-        self.first = asyncio.Event()
-
-    def on_frame(self, sender: str, frame: messages.Frame) -> None:
-        self.frames.append((sender, frame))
-        self.first.set()
-
-    def on_connected(self, member: str) -> None:
-        pass
-
-    def on_disconnected(self, member: str) -> None:
-        pass
-
-    def record_level(self, member: str, level: int | None) -> None:
-        """As above."""
-
-
-def of(held: authority.Authority, name: str) -> ssl.SSLContext:
-    context = tls.client_context(authority.create_identity(held, cluster.sid(name), WALL))
-    context.verify_mode = ssl.CERT_NONE  # an attacker does not verify its peer
-    return context
 
 
 def nobody(_held: authority.Authority) -> ssl.SSLContext:
@@ -57,17 +37,6 @@ def nobody(_held: authority.Authority) -> ssl.SSLContext:
     return context
 
 
-def framed(data: bytes) -> bytes:
-    return _HEAD.pack(len(data), _LAST) + data
-
-
-def hello(member: str, cluster_id: str = cluster.CLUSTER, protocol: int = transport.PROTOCOL) -> bytes:
-    reported = transport.Hello(protocol, names.ClusterId(cluster_id), member)
-    return framed(msgspec.msgpack.encode(reported))
-
-
-FRAME = framed(msgspec.msgpack.encode(messages.ReadIndexRequest(7)))
-ME, OTHER = cluster.sid("c1"), cluster.sid("c2")
 ATTACKS: dict[str, tuple[Callable[[authority.Authority], ssl.SSLContext], bytes]] = {
     "no certificate": (nobody, hello(OTHER) + FRAME),
     "a placed server that is no member": (lambda held: of(held, "n1"), hello(cluster.sid("n1")) + FRAME),
@@ -88,10 +57,6 @@ ATTACKS: dict[str, tuple[Callable[[authority.Authority], ssl.SSLContext], bytes]
     "no text after a good hello": (lambda held: of(held, "c2"), hello(OTHER) + framed(b"\x92\x01\xa1\xff")),
     "a fragment over the bound": (lambda held: of(held, "c2"), hello(OTHER) + _HEAD.pack(2**31, 0)),
 }
-
-
-def free_port() -> int:
-    return ports.free(ADDRESS)
 
 
 def test_the_store_port_accepts_only_members() -> None:

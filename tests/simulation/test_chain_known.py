@@ -4,10 +4,10 @@ to `stories`, and update the limits of the promise.
 
 import pytest
 
-from tests.security.test_deploy_after_restore import apply, restored
 from tests.simulation.chain import command_runs
 from tests.support import granted_teams
 from tests.support.granted_teams import section, source, template
+from tests.support.restored_teams import apply, restored
 
 OVERRIDDEN = source("1", "1", {"sites": {"north": {"roles": {"signs": {"params": {"nice": 5}}}}}})
 

@@ -8,10 +8,9 @@ import pytest
 
 from coordinator.store.backends.raft import core, log
 from coordinator.store.backends.raft.disk import journal
+from tests.simulation.old_disk_runs import lived
 from tests.support import old_disk_world, raft_world
 
-FAULTS_S = 25.0
-QUIET_S = 7.0
 WORLDS = 16
 SILENT_SEED = 88  # exposes the planted silence, which is rare; it runs first to save time
 
@@ -20,20 +19,6 @@ SILENT_SEED = 88  # exposes the planted silence, which is rare; it runs first to
 def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "RESERVE_BYTES", 4096)
     monkeypatch.setattr(journal, "MARGIN_BYTES", 1024)
-
-
-def lived(seed: int, *, put_back: bool = True) -> old_disk_world.World:
-    world = old_disk_world.World(seed, (3, 3, 5)[seed % 3], put_back=put_back)
-    live(world)
-    return world
-
-
-def live(world: old_disk_world.World) -> None:
-    world.clients(FAULTS_S + QUIET_S - 2)
-    world.after(1.0, lambda: world.faults(FAULTS_S))
-    world.run(FAULTS_S)
-    world.heal()
-    world.run(FAULTS_S + QUIET_S)
 
 
 def test_what_old_disks_have_lost_is_noticed(seed: int) -> None:

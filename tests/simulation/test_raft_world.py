@@ -4,10 +4,9 @@ import pytest
 
 from coordinator.store.backends.raft import leadership, messages
 from coordinator.store.backends.raft.disk import journal, transfer
+from tests.simulation.raft_runs import live, lived, made
 from tests.support import raft_world, world_seeds
 
-FAULTS_S = 25.0
-QUIET_S = 10.0
 SEGMENT_BYTES = 6000  # a journal goes on in a new file every second or so, whatever it holds then
 
 
@@ -16,29 +15,6 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     """Room is promised in small steps here: the made-up disk copies a file whenever it is synced."""
     monkeypatch.setattr(journal, "RESERVE_BYTES", 4096)
     monkeypatch.setattr(journal, "MARGIN_BYTES", 1024)
-
-
-def made(seed: int) -> raft_world.World:
-    return raft_world.World(seed, size=(3, 3, 5)[seed % 3])
-
-
-def lived(seed: int) -> raft_world.World:
-    world = made(seed)
-    live(world)
-    return world
-
-
-def live(world: raft_world.World) -> None:
-    world.clients(FAULTS_S)
-    world.after(1.0, lambda: world.faults(FAULTS_S))
-    world.run(FAULTS_S)
-    world.heal()
-    world.run(FAULTS_S + QUIET_S / 2)
-    before = len(world.done)
-    world.clients(FAULTS_S + QUIET_S - 2)
-    world.run(FAULTS_S + QUIET_S)
-    assert len(world.done) > before, "once the faults are over, it works again"
-    world.check_end()
 
 
 @pytest.mark.parametrize("number", world_seeds.sweep(range(40), 12))

@@ -6,8 +6,8 @@ import pytest
 
 from coordinator.store.backends.raft import core, disk_space, leadership, messages
 from coordinator.store.backends.raft.disk import journal
-from tests.simulation import test_old_disks, test_raft_world
-from tests.support import outage_world, world_seeds
+from tests.simulation.outage_runs import live, made
+from tests.support import world_seeds
 
 WORLDS = 12
 SEEDS_FOR_A_BUG = 200
@@ -19,18 +19,6 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MARGIN_BYTES", 2048)
     monkeypatch.setattr(disk_space, "AHEAD_BYTES", 3072)
     monkeypatch.setattr(disk_space, "HARD_STATE_BYTES", 256)
-
-
-def made(seed: int, *, put_back: bool = False) -> outage_world.World:
-    return outage_world.World(seed, (3, 3, 5)[seed % 3], put_back=put_back)
-
-
-def live(world: outage_world.World) -> None:
-    """Run the simulation to its end, with every check that applies."""
-    (test_old_disks if world.put_back else test_raft_world).live(world)
-    world.check_witnesses()
-    if not world.put_back:
-        world.run_out_of_room()
 
 
 @pytest.mark.parametrize("put_back", [False, True], ids=["", "old disks"])

@@ -4,9 +4,7 @@ import pathlib
 import time
 
 from coordinator.store.backends.raft.disk import journal
-from tests.simulation import test_old_disks as old_disks
-from tests.simulation import test_raft_world as world
-from tests.simulation import test_store_outages as outages
+from tests.simulation import old_disk_runs, outage_runs, raft_runs
 from tests.soak import rounds
 from tests.support import raft_world
 
@@ -22,7 +20,7 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
     violations = []
     for number in range(FIRST + seed * SEEDS, FIRST + (seed + 1) * SEEDS):
         try:
-            worlds.append(world.lived(number))
+            worlds.append(raft_runs.lived(number))
         except AssertionError as wrong:
             violations.append(f"world {number}: {wrong}")
     counts = {
@@ -42,7 +40,7 @@ SUITE = rounds.Suite("the Raft core in a simulated world of faults, 20 worlds a 
 def play_old_disks(seed: int, base: pathlib.Path) -> rounds.Round:
     journal.RESERVE_BYTES, journal.MARGIN_BYTES = 4096, 1024  # type: ignore[misc]
     begun = time.monotonic()
-    worlds = [old_disks.lived(number) for number in range(seed * SEEDS, (seed + 1) * SEEDS)]
+    worlds = [old_disk_runs.lived(number) for number in range(seed * SEEDS, (seed + 1) * SEEDS)]
     violations = []
     for number, one in enumerate(worlds, seed * SEEDS):
         try:
@@ -65,9 +63,9 @@ def play_outages(seed: int, base: pathlib.Path) -> rounds.Round:
     begun, worked = time.monotonic(), time.process_time()
     worlds, violations = [], []
     for number in range(seed * SEEDS, (seed + 1) * SEEDS):
-        worlds.append(outages.made(number, put_back=number % 3 == 0))
+        worlds.append(outage_runs.made(number, put_back=number % 3 == 0))
         try:
-            outages.live(worlds[-1])
+            outage_runs.live(worlds[-1])
         except Exception as wrong:  # noqa: BLE001 one that ends a member is a violation as well
             violations.append(f"world {number}: {wrong!r}")
     counts = {

@@ -12,8 +12,7 @@ from coordinator.api.etcd import leader_route, listener, member_port
 from coordinator.hop import credentials
 from coordinator.runtime.roles import etcd_relay
 from coordinator.trust import authority, certificates
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import mic_world
+from tests.support import etcd_shop, mic_world
 from tiercast import errors
 from tiercast.common import endpoints
 
@@ -78,7 +77,7 @@ class Cluster:
 @contextlib.asynccontextmanager
 async def running(directory, *, certificates_required=True):
     async with (
-        shops.opened(directory) as shop,
+        etcd_shop.opened(directory) as shop,
         anyio.create_task_group() as tasks,
         contextlib.AsyncExitStack() as stack,
     ):
@@ -107,7 +106,7 @@ class Client:
         requests = () if row.stream and not fields else (row.takes(**fields),)
         kind = getattr(self._channel, f"{'unary' if requests else 'stream'}_{'stream' if row.stream else 'unary'}")
         start = kind(row.path, row.takes.SerializeToString, row.gives.FromString)
-        return start(*requests, metadata=self._metadata, timeout=shops.WAIT_S)
+        return start(*requests, metadata=self._metadata, timeout=etcd_shop.WAIT_S)
 
 
 @contextlib.asynccontextmanager

@@ -13,8 +13,7 @@ import pytest
 
 from coordinator.api.http import server
 from coordinator.host import metrics
-from tests.integration.api import test_cli_process as process
-from tests.support import conditions, fake_mic, installation
+from tests.support import cli_process, conditions, fake_mic, installation
 from tiercast import errors
 from tiercast.api import base, views
 from tiercast.common import clock
@@ -34,10 +33,10 @@ main()
 
 @contextlib.asynccontextmanager
 async def typed_at(
-    served_system: process.System, *words: str
-) -> AsyncIterator[tuple[process.Screen, subprocess.Popen[str]]]:
+    served_system: cli_process.System, *words: str
+) -> AsyncIterator[tuple[cli_process.Screen, subprocess.Popen[str]]]:
     """The command with a terminal that is its own: what is typed there may be a signal."""
-    screen = process.Screen()
+    screen = cli_process.Screen()
     running = subprocess.Popen(
         [str(installation.python()), "-P", "-c", OWN_TERMINAL, *words],
         env={**served_system.environment, "NO_COLOR": "1"},
@@ -46,7 +45,7 @@ async def typed_at(
         stderr=screen.theirs,
         text=True,
     )
-    with process.ended(running):
+    with cli_process.ended(running):
         os.close(screen.theirs)
         try:
             yield screen, running
@@ -55,13 +54,13 @@ async def typed_at(
 
 
 async def left(running: subprocess.Popen[str]) -> str:
-    out: str = await anyio.to_thread.run_sync(lambda: running.communicate(timeout=process.WITHIN_S)[0])
+    out: str = await anyio.to_thread.run_sync(lambda: running.communicate(timeout=cli_process.WITHIN_S)[0])
     return out
 
 
 async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pathlib.Path) -> None:
-    async with process.system(tmp_path) as served_system:
-        served_system.mic.answers[Verb.ROLLOUT] = process.RUNNING
+    async with cli_process.system(tmp_path) as served_system:
+        served_system.mic.answers[Verb.ROLLOUT] = cli_process.RUNNING
         async with typed_at(served_system, "apply", "d-7f3a") as (screen, running):
             await conditions.eventually(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
@@ -94,7 +93,7 @@ class Journal(fake_mic.FakeUpstream):
 
 
 async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_path: pathlib.Path) -> None:
-    async with process.system(tmp_path, Journal()) as served_system:
+    async with cli_process.system(tmp_path, Journal()) as served_system:
         async with typed_at(served_system, "events", "-f", "-o", "json") as (screen, running):
             await conditions.eventually(lambda: screen.shows("revision 42  failed"))
             stdout = running.stdout
@@ -102,7 +101,7 @@ async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_pa
             lines = [await anyio.to_thread.run_sync(stdout.readline) for _ in range(4)]
             screen.type(CTRL_C)
             await conditions.eventually(lambda: screen.shows("to resume: tiercast events -f --after 3.14"))
-            await anyio.to_thread.run_sync(lambda: running.wait(timeout=process.WITHIN_S))
+            await anyio.to_thread.run_sync(lambda: running.wait(timeout=cli_process.WITHIN_S))
         assert running.returncode == 130
         assert [msgspec.json.decode(line)["id"] for line in lines] == ["3.11", "3.12", "3.13", "3.14"]
 
@@ -110,7 +109,7 @@ async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_pa
 async def test_a_server_without_a_coordinator_is_passed_over_for_one_that_has_one(
     tmp_path: pathlib.Path,
 ) -> None:
-    async with process.system(tmp_path) as running:
+    async with cli_process.system(tmp_path) as running:
         lonely = fake_mic.FakeUpstream()
         away = errors.NoCoordinatorError("no coordinator (MIC) answers now")
         lonely.answers = dict.fromkeys(lonely.answers, away)

@@ -21,15 +21,8 @@ from coordinator.mic.external import connections
 from coordinator.mic.problems import deferrals, mailing, notifying, outbox
 from coordinator.propagation.protocol import messages
 from tests.support import conditions
-from tests.unit.coordinator.mic.test_mic_notifications import (
-    crash,
-    fail_over,
-    notified_chain,
-    recover,
-    replace_receivers,
-    watch,
-)
-from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, not_ready
+from tests.support.chain_notifications import crash, fail_over, notified_chain, recover, replace_receivers, watch
+from tests.support.chain_problems import back_up, listed, not_ready
 from tiercast.api import base, problems, secrets
 
 pytestmark = pytest.mark.anyio

@@ -21,8 +21,7 @@ from coordinator.mic.servers import ws_certificate as servers_ws_certificate
 from coordinator.propagation import operations
 from coordinator.runtime.roles import mic, ws, ws_certificate
 from coordinator.trust import certificates, tls
-from tests.integration.servers import test_mic_roles as mic_roles
-from tests.support import builders, mic_world
+from tests.support import builders, core_roles, mic_world
 from tiercast import errors
 from tiercast.api import base
 
@@ -39,7 +38,7 @@ def with_web_role(*, admin: bool = True) -> model.Document:
             plain["roles"].update(wsn1={"type": "ws", "params": params}),
             plain["structure"]["north"].update(n1=["icn1", "wsn1"]),
         ),
-        mic_roles.two_sites(),
+        core_roles.two_sites(),
     )
 
 
@@ -50,13 +49,13 @@ class Later:
         self.ahead_s = 0.0
 
     def monotonic(self) -> float:
-        return mic_roles.CLOCK.monotonic()
+        return core_roles.CLOCK.monotonic()
 
     def wall(self) -> float:
-        return mic_roles.CLOCK.wall() + self.ahead_s
+        return core_roles.CLOCK.wall() + self.ahead_s
 
 
-class Elsewhere(mic_roles.SingleServer):
+class Elsewhere(core_roles.SingleServer):
     """A server whose document is the active one."""
 
     def __init__(self, *given: Any) -> None:
@@ -74,29 +73,29 @@ class Elsewhere(mic_roles.SingleServer):
 @contextlib.asynccontextmanager
 async def two_servers(
     tmp_path: pathlib.Path, document: model.Document
-) -> AsyncIterator[tuple[mic_roles.SingleServer, Elsewhere, str]]:
+) -> AsyncIterator[tuple[core_roles.SingleServer, Elsewhere, str]]:
     """MIC on c1 with that document active; n1 enrolled, nothing of it running yet."""
     async with (
-        mic_roles.first_server(tmp_path) as (c1, token),
+        core_roles.first_server(tmp_path) as (c1, token),
         c1.running("mic1", mic.MicRole(), MASTER),
         c1.running("ws1", ws.WsRole(), core_params.WsParams()) as first,
     ):
-        await mic_roles.enrolled(first, token, tmp_path / "n1")
+        await core_roles.enrolled(first, token, tmp_path / "n1")
         source = base.Source(files=(mic_world.file(document),))
-        await mic_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
-        n1 = Elsewhere(tmp_path / "n1", "n1", mic_roles.N1, c1._tasks)
+        await core_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
+        n1 = Elsewhere(tmp_path / "n1", "n1", core_roles.N1, c1._tasks)
         n1.body = model.canonical(document)
         yield c1, n1, token
 
 
-async def get(c1: mic_roles.SingleServer, token: str, path: str) -> int:
+async def get(c1: core_roles.SingleServer, token: str, path: str) -> int:
     """By the CA that the context pins, at the other server's address."""
     ca = (c1.directory / "identity" / "ca.pem").read_bytes()
     headers = {"Authorization": f"Bearer {token}"}
     async with (
         aiohttp.ClientSession() as session,
         session.get(
-            f"https://{mic_roles.N1}:8443{path}", headers=headers, ssl=tls.pinned_client_context(ca)
+            f"https://{core_roles.N1}:8443{path}", headers=headers, ssl=tls.pinned_client_context(ca)
         ) as response,
     ):
         return response.status
@@ -128,15 +127,15 @@ def test_a_web_role_elsewhere_is_certified_by_mic_and_serves_clients_of_the_same
 
 def test_what_it_was_given_is_used_again_when_mic_is_away(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
-        async with mic_roles.first_server(tmp_path) as (c1, token):
+        async with core_roles.first_server(tmp_path) as (c1, token):
             async with (
                 c1.running("mic1", mic.MicRole(), MASTER),
                 c1.running("ws1", ws.WsRole(), core_params.WsParams()) as first,
             ):
-                await mic_roles.enrolled(first, token, tmp_path / "n1")
+                await core_roles.enrolled(first, token, tmp_path / "n1")
                 source = base.Source(files=(mic_world.file(with_web_role()),))
-                await mic_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
-                n1 = Elsewhere(tmp_path / "n1", "n1", mic_roles.N1, c1._tasks)
+                await core_roles.ask(first, token, base.Verb.APPLY, base.Apply(source=source))
+                n1 = Elsewhere(tmp_path / "n1", "n1", core_roles.N1, c1._tasks)
                 n1.body = model.canonical(with_web_role())
                 async with n1.running("wsn1", ws.WsRole(), core_params.WsParams(admin=True)) as served:
                     await mic_world.until(lambda: healthy(served))
@@ -155,7 +154,7 @@ def test_without_mic_and_without_a_certificate_it_waits_and_says_for_what(
     monkeypatch.setattr("coordinator.hop.mic_client.LINK_WAIT_S", 0.05)
 
     async def main() -> None:
-        async with mic_roles.first_server(tmp_path) as (c1, _):
+        async with core_roles.first_server(tmp_path) as (c1, _):
             (c1.directory / "identity" / "authority" / "cluster").unlink()
             async with c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
                 await mic_world.until(lambda: served.report().code == "no_certificate")
@@ -209,7 +208,7 @@ def test_events_arrive_through_any_web_role(tmp_path: pathlib.Path) -> None:
             assert link is not None
             ca = (c1.directory / "identity" / "ca.pem").read_bytes()
             headers = {"Authorization": f"Bearer {token}"}
-            url = f"https://{mic_roles.N1}:8443/api/admin/v1/cfg/events"
+            url = f"https://{core_roles.N1}:8443/api/admin/v1/cfg/events"
             async with (
                 aiohttp.ClientSession() as session,
                 session.get(url, headers=headers, ssl=tls.pinned_client_context(ca)) as response,
@@ -221,7 +220,7 @@ def test_events_arrive_through_any_web_role(tmp_path: pathlib.Path) -> None:
                         lambda plain: plain["sites"]["north"].update(description="told of"), with_web_role()
                     )
                     source = base.Source(files=(mic_world.file(change),))
-                    await mic_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
+                    await core_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
                     while await response.content.readline() != b"event: revision\n":
                         pass
 
@@ -251,7 +250,7 @@ def test_the_coordinator_certifies_only_the_addresses_of_the_document(
                 msgspec.json.decode(data, type=servers_ws_certificate.Issued).certificate_pem.encode()
             )
             named = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-            assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(mic_roles.N1)]
+            assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(core_roles.N1)]
             assert named.get_values_for_type(x509.DNSName) == ["n1", "localhost"]
             for wrong in (b"", b"{}", b'{"request_pem": "x"}', b'{"request_pem": "x", "addresses": []}'):
                 assert (await link.ask(operations.WS_CERTIFICATE.name, wrong))[0] == "usage"
@@ -265,12 +264,12 @@ def test_a_web_role_that_has_long_been_cut_off_does_not_delay_a_client_with_anot
     monkeypatch.setattr("coordinator.hop.mic_client.CUT_OFF_S", 0.0)
 
     async def main() -> None:
-        async with mic_roles.first_server(tmp_path) as (c1, token):
+        async with core_roles.first_server(tmp_path) as (c1, token):
             monkeypatch.setattr(ws.admin_access, "announced_urls", lambda *_: ("https://a", "https://b"))
-            placed = Elsewhere(c1.directory, "c1", mic_roles.C1, c1._tasks)
+            placed = Elsewhere(c1.directory, "c1", core_roles.C1, c1._tasks)
             placed.body = model.canonical(with_web_role())
             async with placed.running("ws1", ws.WsRole(), core_params.WsParams()) as served:
                 with pytest.raises(errors.NoCoordinatorError):
-                    await mic_roles.ask(served, token, base.Verb.STATUS, base.Status())
+                    await core_roles.ask(served, token, base.Verb.STATUS, base.Status())
 
     anyio.run(main)

@@ -7,10 +7,10 @@ import textwrap
 import anyio
 import pytest
 
-from tests.integration.client import test_python_client_calls
+from tests.integration.client import scripted_server
 
 pytestmark = pytest.mark.anyio
-server = test_python_client_calls.server
+server = scripted_server.server
 
 HELPERS = """
 import ctypes, gc, os, sys, threading, tiercast
@@ -38,7 +38,7 @@ FORKS = {"fork": "os.fork()", "fork without hooks": "ctypes.PyDLL(None).fork()"}
 async def run_program(program, settings=None, prelude=""):
     client = f"client = tiercast.Client(**{settings})\n" if settings else ""
     command = [sys.executable, "-c", prelude + HELPERS + client + textwrap.dedent(program)]
-    with anyio.fail_after(test_python_client_calls.WITHIN_S):
+    with anyio.fail_after(scripted_server.WITHIN_S):
         result = await anyio.run_process(command, check=False)
     assert (result.returncode, result.stderr.decode()) == (0, "")
 

@@ -17,45 +17,31 @@ from aetcd.rpc import rpc_pb2
 from bench import ports
 from coordinator import names
 from coordinator.api.etcd import listener, service, watches
-from coordinator.domains import accounts, scopes
+from coordinator.domains import accounts
 from coordinator.mic.kv import limit_usage, operations
 from coordinator.mic.problems import of_system
 from coordinator.store import commands, port
-from coordinator.trust import authority, certificates, tokens
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import conditions, etcd_sides, resource_metrics
+from coordinator.trust import authority, certificates
+from tests.support import conditions, etcd_shop, etcd_sides, resource_metrics
+from tests.support.etcd_accounts import known, write_to_store
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
 
-def known(shop: shops.Shop, name: str, rank: accounts.Rank, *narrowed: str) -> tuple[str, accounts.TokenRecord]:
-    """`name:token` of somebody new."""
-    made = tokens.new_token(shop.world.random)
-    record = accounts.TokenRecord(
-        made.id, tokens.digest(made.text), name, rank, 0.0, "acme", scopes=tuple(map(scopes.parse, narrowed))
-    )
-    _store(shop, commands.put(record.key, msgspec.msgpack.encode(record)))
-    return f"{name}:{made.text}", record
-
-
-def _store(shop: shops.Shop, operation: commands.Operation) -> None:
-    shop.world.store._apply(commands.Txn(success=(operation,)))
-
-
-async def _putting(shop: shops.Shop) -> None:
+async def _putting(shop: etcd_shop.Shop) -> None:
     """Again and again: nobody says when a watch has begun."""
     while True:
         await shop.good("put", "app/seen", "1")
 
 
 async def ended(watch: "subprocess.Popen[str]") -> tuple[str, str]:
-    return await anyio.to_thread.run_sync(lambda: watch.communicate(timeout=shops.WAIT_S))
+    return await anyio.to_thread.run_sync(lambda: watch.communicate(timeout=etcd_shop.WAIT_S))
 
 
 async def test_a_watch_ends_with_the_right_to_it(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "AGAIN_S", 0.05)
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         user, record = known(shop, "vic", accounts.Rank.VIEWER)
         words, environment = shop.command("watch", "app/", "--prefix", user=user)
         watch = subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
@@ -66,7 +52,7 @@ async def test_a_watch_ends_with_the_right_to_it(tmp_path: pathlib.Path, monkeyp
                 tasks.start_soon(_putting, shop)
                 assert await anyio.to_thread.run_sync(first) == "PUT\n"
                 tasks.cancel_scope.cancel()
-            _store(shop, commands.delete(record.key))
+            write_to_store(shop, commands.delete(record.key))
             _out, error = await ended(watch)
             assert "watch is canceled by the server" in error or "permission denied" in error or "auth token" in error
         finally:
@@ -79,7 +65,7 @@ async def test_an_account_at_its_limit_of_streams_is_refused_and_a_full_port_ope
 ) -> None:
     monkeypatch.setattr(limits, "KV_ETCD_ACCOUNT_STREAMS", 1)
     monkeypatch.setattr(limits, "KV_ETCD_STREAMS", 4)
-    async with shops.opened(tmp_path) as shop, contextlib.AsyncExitStack() as stack:
+    async with etcd_shop.opened(tmp_path) as shop, contextlib.AsyncExitStack() as stack:
         ctx, users = (
             shop.mic.ctx,
             [known(shop, name, accounts.Rank.OPERATOR)[0] for name in ("ann", "bea", "cy")],
@@ -118,7 +104,7 @@ async def test_an_account_at_its_limit_of_streams_is_refused_and_a_full_port_ope
 async def test_what_would_answer_too_much_is_not_begun(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The request used to be executed first and then rejected, so the client could not know the outcome."""
     monkeypatch.setattr(limits, "KV_ETCD_ANSWER_BYTES", 1000)
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         for number in range(3):
             await shop.good("put", f"big{number}", "x" * 400)
         code, _out, error = await shop.etcdctl("del", "big", "--prefix", "--prev-kv")
@@ -133,7 +119,7 @@ async def test_what_would_answer_too_much_is_not_begun(tmp_path: pathlib.Path, m
 
 async def test_a_scoped_token_reads_its_prefix_in_pages_that_are_cut_by_size(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_ANSWER_BYTES", 1100)
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         user, _ = known(shop, "ann", accounts.Rank.OPERATOR, "kv:/kv/app/:rw")
         lease = (await shop.good("lease", "grant", "600")).split()[1]
         for key in ("app/a", "app/b", "app/c", "apq"):
@@ -153,7 +139,7 @@ async def test_a_scoped_token_reads_its_prefix_in_pages_that_are_cut_by_size(tmp
 async def test_a_token_that_reaches_some_keys_does_not_forget_the_history_of_all(
     tmp_path: pathlib.Path,
 ) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         await shop.good("put", "a", "1")
         revision = (await shop.json("put", "a", "2"))["header"]["revision"]
         user, _ = known(shop, "ann", accounts.Rank.ADMINISTRATOR, "kv:/kv/app/:rw")
@@ -190,7 +176,7 @@ def test_events_are_sent_in_batches_of_whole_transactions() -> None:
 
 async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_path: pathlib.Path) -> None:
     """After a rotation of the CA every machine had a certificate that the listener did not know."""
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         world = shop.world
         outsider = authority.create_authority(names.ClusterId("other"), world.clock.wall())
         key = certificates.new_key()
@@ -211,10 +197,10 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
 async def test_a_deletion_is_limited_by_the_keys_in_its_ranges(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "KV_DELETE_KEYS", 4)
     monkeypatch.setattr(operations, "EXEMPT_PREFIX_KEYS", 2)
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         for folder, count in (("a", 9), ("b", 3), ("c", 3), ("d", 5)):
             for number in range(count):
-                _store(shop, commands.put(f"/kv/{folder}/{number}".encode(), b""))
+                write_to_store(shop, commands.put(f"/kv/{folder}/{number}".encode(), b""))
         for words, stdin, count in (
             (("del", "a/", "--prefix"), "", 9),
             (("del", "b/", "d"), "", 6),
@@ -228,7 +214,7 @@ async def test_a_deletion_is_limited_by_the_keys_in_its_ranges(tmp_path, monkeyp
 
 async def test_one_stream_has_all_watches_of_its_account(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "KV_WATCHES", 1100)
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         pems = [(tmp_path / name).read_bytes() for name in ("ca.pem", "key.pem", "cert.pem")]
         async with grpc.aio.secure_channel(f"127.0.0.1:{shop.port}", grpc.ssl_channel_credentials(*pems)) as channel:
             requests = [rpc_pb2.WatchCreateRequest(key=b"%d" % number) for number in range(1101)]

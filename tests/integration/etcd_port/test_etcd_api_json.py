@@ -2,62 +2,19 @@
 answer alike.
 """
 
-import base64
-import io
 import json
 import pathlib
 import ssl
-import subprocess
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import Any
 
 import aiohttp
 import anyio
 import pytest
 
-from bench import ports
-from bench.store import etcd
 from coordinator.api.etcd import json_gateway, listener, not_served
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import conditions
+from tests.support import conditions, etcd_shop
+from tests.support.etcd_json import alike, ask, asking, b, real_etcd
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
-
-
-def b(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-@asynccontextmanager
-async def asking(shop: shops.Shop, token: str | None = None) -> AsyncIterator[aiohttp.ClientSession]:
-    """As a client with the machine's certificate; without `token` the administrator's."""
-    context = ssl.create_default_context(cafile=shop.directory / "ca.pem")
-    context.load_cert_chain(shop.directory / "cert.pem", shop.directory / "key.pem")
-    shown = shop.world.token.text if token is None else token
-    async with aiohttp.ClientSession(
-        f"https://127.0.0.1:{shop.port}",
-        connector=aiohttp.TCPConnector(ssl=context),
-        headers={"Authorization": shown} if shown else {},
-        timeout=aiohttp.ClientTimeout(total=shops.WAIT_S),
-    ) as session:
-        yield session
-
-
-async def ask(session: aiohttp.ClientSession, path: str, body: object) -> list[Any]:
-    """Status and answer."""
-    data = body if isinstance(body, str) else json.dumps(body)
-    async with session.post(path, data=io.BytesIO(data.encode())) as response:
-        return [response.status, json.loads(await response.text())]
-
-
-def alike(value: Any) -> Any:
-    """Without what is each system's own: headers, revisions, ids."""
-    if isinstance(value, dict):
-        own = {"create_revision", "mod_revision", "ID"}
-        kept = {name: one for name, one in value.items() if name != "header"}
-        return {name: "" if name in own else alike(one) for name, one in kept.items()}
-    return [alike(one) for one in value] if isinstance(value, list) else value
 
 
 PUT = {"key": b("app/a"), "value": b("1")}
@@ -87,30 +44,8 @@ REQUESTS = (
 )
 
 
-@asynccontextmanager
-async def real_etcd(directory: pathlib.Path) -> AsyncIterator[aiohttp.ClientSession]:
-    client, peer = ports.free(), ports.free()
-    (argv,) = etcd.arguments(directory, {"e0": (client, peer)})
-    process = await anyio.open_process(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        async with aiohttp.ClientSession(f"http://127.0.0.1:{client}") as session:
-            await conditions.eventually(lambda: serves(session), "etcd serves requests", pause_s=0.02)
-            yield session
-    finally:
-        process.kill()
-        await process.wait()
-
-
-async def serves(session: aiohttp.ClientSession) -> bool:
-    try:
-        async with session.get("/health") as response:
-            return response.status == 200
-    except aiohttp.ClientError:
-        return False
-
-
 async def test_requests_are_answered_as_etcd_answers_them(tmp_path: pathlib.Path) -> None:
-    async with real_etcd(tmp_path) as theirs, shops.opened(tmp_path) as shop, asking(shop) as ours:
+    async with real_etcd(tmp_path) as theirs, etcd_shop.opened(tmp_path) as shop, asking(shop) as ours:
         for path, body in REQUESTS:
             got, wanted = await ask(ours, path, body), await ask(theirs, path, body)
             assert alike(got) == alike(wanted), (path, body)
@@ -124,7 +59,7 @@ async def test_requests_are_answered_as_etcd_answers_them(tmp_path: pathlib.Path
             assert "\netcd_server_has_leader 1.0\n" in await response.text()
 
 
-def watching(shop: shops.Shop) -> int:
+def watching(shop: etcd_shop.Shop) -> int:
     """Watches below `w/` that the store serves."""
     return sum(one.prefix == b"/kv/w/" for one in shop.world.store._replica._watches)
 
@@ -132,9 +67,9 @@ def watching(shop: shops.Shop) -> int:
 async def test_a_watch_goes_on_after_the_last_request_and_ends_with_its_client(
     tmp_path: pathlib.Path,
 ) -> None:
-    async with shops.opened(tmp_path) as shop, asking(shop) as session:
+    async with etcd_shop.opened(tmp_path) as shop, asking(shop) as session:
         watch = {"create_request": {"key": b("w/"), "range_end": b("w0")}}
-        with anyio.fail_after(shops.WAIT_S):
+        with anyio.fail_after(etcd_shop.WAIT_S):
             async with session.post("/v3/watch", json=watch) as stream:
                 assert json.loads(await stream.content.readline())["result"]["created"]
                 await ask(session, "/v3/kv/put", {"key": b("w/a"), "value": b("1")})
@@ -148,7 +83,7 @@ async def test_a_watch_goes_on_after_the_last_request_and_ends_with_its_client(
 
 
 async def test_errors_have_the_status_and_the_form_that_clients_know(tmp_path: pathlib.Path) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         async with asking(shop) as session:
             assert (await ask(session, "/v3/kv/range", {"key": "app/a"}))[0] == 400
             assert (await ask(session, "/v3/maintenance/snapshot", {}))[1]["code"] == 12
@@ -170,7 +105,7 @@ async def test_errors_have_the_status_and_the_form_that_clients_know(tmp_path: p
 
 
 async def test_a_client_without_a_certificate_fails_the_handshake(tmp_path: pathlib.Path) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context)) as session:
             with pytest.raises(aiohttp.ClientError):

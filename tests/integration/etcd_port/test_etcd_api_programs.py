@@ -12,8 +12,8 @@ import pytest
 from bench import ports
 from coordinator.api.etcd import listener
 from coordinator.trust import authority, certificates
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import manual
+from tests.support import etcd_shop, manual
+from tests.support.etcd_accounts import as_program
 from tiercast.api import base
 from tiercast.api import people as apitypes_people
 
@@ -21,25 +21,9 @@ pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 Verb = base.Verb
 
 
-async def as_program(shop: shops.Shop, directory: pathlib.Path, *scopes: str) -> apitypes_people.Issued:
-    """From here on the shop's etcdctl shows the certificate of a new program."""
-    key = certificates.new_key()
-    request = certificates.signing_request(key, "program").decode()
-    await shop.world.ask(shop.mic, Verb.PERSON_ADD, apitypes_people.AddPerson(name="app", role="operator"))
-    query = apitypes_people.CreateToken(name="app", scopes=scopes, request_pem=request)
-    code, answer = await shop.world.ask(shop.mic, Verb.TOKEN_CREATE, query)
-    assert code == "", answer
-    directory.mkdir()
-    (directory / "key.pem").write_bytes(key)
-    (directory / "cert.pem").write_text(answer["certificate_pem"])
-    (directory / "ca.pem").write_text(answer["ca_pem"])
-    shop.directory, shop.user = directory, ""
-    return apitypes_people.Issued(**{**answer, "scopes": tuple(answer["scopes"])})
-
-
 async def test_the_python_example_of_the_manual_runs(tmp_path: pathlib.Path) -> None:
     (example,) = manual.python_examples("reference/etcd.md")
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         await as_program(shop, tmp_path / "app", "kv:/kv/app/:rw", "kv:/kv//locks/:rw")
         program = example.replace("10.1.0.11", "127.0.0.1").replace("2379", str(shop.port))
         environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
@@ -48,7 +32,7 @@ async def test_the_python_example_of_the_manual_runs(tmp_path: pathlib.Path) -> 
 
 
 async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(tmp_path: pathlib.Path) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         issued = await as_program(shop, tmp_path / "program", "kv:/kv/app/:rw")
         assert await shop.good("put", "app/a", "1") == "OK\n"
         assert await shop.good("get", "app/a") == "app/a\n1\n"
@@ -65,7 +49,7 @@ async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(tmp_pa
 
 
 async def test_a_token_alone_is_enough_where_the_role_says_so(tmp_path: pathlib.Path) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         world, key = shop.world, certificates.new_key()
         cert = authority.issue_https(
             world.authority, certificates.public_pem(key), ["127.0.0.1"], ["localhost"], world.clock.wall()

@@ -13,10 +13,7 @@ from aetcd.rpc import rpc_pb2
 from coordinator.api.etcd import listener, lock_messages, locks, service
 from coordinator.mic.state import keys
 from coordinator.store import commands
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.integration.etcd_port import test_etcd_api_json as gateway
-from tests.integration.etcd_port import test_etcd_api_programs as programs
-from tests.support import conditions, etcd_cluster
+from tests.support import conditions, etcd_accounts, etcd_cluster, etcd_json, etcd_shop
 from tiercast.api import base, people
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
@@ -27,7 +24,7 @@ class Client:
     def __init__(self, channel, token=""):
         self._channel, self._metadata = channel, (("token", token),) if token else ()
 
-    def call(self, method, timeout=shops.WAIT_S, **fields):
+    def call(self, method, timeout=etcd_shop.WAIT_S, **fields):
         row = ROWS[method]
         kind = self._channel.unary_stream if row.stream else self._channel.unary_unary
         call = kind(f"/{row.service}/{method}", row.takes.SerializeToString, row.gives.FromString)
@@ -70,7 +67,7 @@ async def until_calls(shop, count):
 async def either(request, tmp_path):
     """A client of the port, or of a real etcd, which shows that the test expects what etcd does."""
     if request.param == "tiercast":
-        async with shops.opened(tmp_path) as shop, connect(shop) as client:
+        async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
             yield client
     else:
         with etcd_cluster.Cluster(tmp_path / "etcd", quick=False, flags=("--unsafe-no-fsync",)) as real:
@@ -123,7 +120,7 @@ async def test_an_observer_sees_each_leader_and_each_proclaimed_value(either):
 
 
 async def test_the_service_and_the_go_recipe_exclude_each_other(tmp_path):
-    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
         lease = await client.lease()
         held = await client.call("Lock", name=b"job", lease=lease)
         command, environment = shop.command("lock", "job")
@@ -146,7 +143,7 @@ async def test_the_service_and_the_go_recipe_exclude_each_other(tmp_path):
 
 
 async def test_a_cancelled_call_leaves_the_key_to_a_repeated_call(tmp_path):
-    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
         holder, waiter, last = [await client.lease() for _ in range(3)]
         held = await client.call("Lock", name=b"job", lease=holder)
         abandoned, repeated = (client.call("Lock", name=b"job", lease=waiter) for _ in range(2))
@@ -165,7 +162,7 @@ async def test_a_cancelled_call_leaves_the_key_to_a_repeated_call(tmp_path):
 
 
 async def test_a_waiter_whose_lease_ends_does_not_get_the_lock(tmp_path):
-    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
         holder, waiter = await client.lease(), await client.lease()
         await client.call("Lock", name=b"job", lease=holder)
         waiting = client.call("Lock", name=b"job", lease=waiter)
@@ -175,7 +172,7 @@ async def test_a_waiter_whose_lease_ends_does_not_get_the_lock(tmp_path):
 
 
 async def test_a_waiter_keeps_its_key_when_the_port_closes(tmp_path):
-    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
         holder, waiter = await client.lease(), await client.lease()
         await client.call("Lock", name=b"job", lease=holder)
         waiting = client.call("Lock", name=b"job", lease=waiter)
@@ -187,7 +184,7 @@ async def test_a_waiter_keeps_its_key_when_the_port_closes(tmp_path):
 
 
 async def test_a_waiter_keeps_its_key_if_its_call_ends_after_the_coordinator_has_lost_its_lease(tmp_path):
-    async with shops.opened(tmp_path) as shop, connect(shop) as client:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as client:
         holder, waiter = await client.lease(), await client.lease()
         await client.call("Lock", name=b"job", lease=holder)
         waiting = client.call("Lock", name=b"job", lease=waiter)
@@ -200,11 +197,11 @@ async def test_a_waiter_keeps_its_key_if_its_call_ends_after_the_coordinator_has
 
 async def test_locks_need_rights_for_their_keys_as_long_as_they_wait(tmp_path, monkeypatch):
     monkeypatch.setattr(service, "AGAIN_S", 0.05)
-    async with shops.opened(tmp_path) as shop, connect(shop) as administrator:
+    async with etcd_shop.opened(tmp_path) as shop, connect(shop) as administrator:
         holder = await administrator.lease()
         await administrator.call("Lock", name=b"job", lease=holder)
         won = (await administrator.call("Campaign", name=b"other", lease=holder)).leader
-        issued = await programs.as_program(shop, tmp_path / "app", "kv:job/:rw")
+        issued = await etcd_accounts.as_program(shop, tmp_path / "app", "kv:job/:rw")
         async with connect(shop) as client:
             for method, fields in (
                 *((method, {"name": b"other"}) for method in ("Lock", "Campaign", "Leader")),
@@ -222,20 +219,20 @@ async def test_locks_need_rights_for_their_keys_as_long_as_they_wait(tmp_path, m
 
 
 async def test_json_clients_lock_and_campaign(tmp_path):
-    name = {"name": gateway.b("job")}
-    async with shops.opened(tmp_path) as shop, gateway.asking(shop) as session, connect(shop) as client:
+    name = {"name": etcd_json.b("job")}
+    async with etcd_shop.opened(tmp_path) as shop, etcd_json.asking(shop) as session, connect(shop) as client:
         holder, waiter = await client.lease(), await client.lease()
-        _, held = await gateway.ask(session, "/v3/lock/lock", {**name, "lease": str(holder)})
-        abandoned = asyncio.create_task(gateway.ask(session, "/v3/lock/lock", {**name, "lease": waiter}))
+        _, held = await etcd_json.ask(session, "/v3/lock/lock", {**name, "lease": str(holder)})
+        abandoned = asyncio.create_task(etcd_json.ask(session, "/v3/lock/lock", {**name, "lease": waiter}))
         await client.until_queue(holder, waiter)
         abandoned.cancel()
         await client.until_queue(holder)
-        assert (await gateway.ask(session, "/v3/lock/unlock", {"key": held["key"]}))[0] == 200
-        _, won = await gateway.ask(session, "/v3/election/campaign", {**name, "lease": waiter, "value": "YQ=="})
+        assert (await etcd_json.ask(session, "/v3/lock/unlock", {"key": held["key"]}))[0] == 200
+        _, won = await etcd_json.ask(session, "/v3/election/campaign", {**name, "lease": waiter, "value": "YQ=="})
         async with session.post("/v3/election/observe", json=name) as stream:
             assert json.loads(await stream.content.readline())["result"]["kv"]["value"] == "YQ=="
-            await gateway.ask(session, "/v3/election/proclaim", {"leader": won["leader"], "value": "Yg=="})
+            await etcd_json.ask(session, "/v3/election/proclaim", {"leader": won["leader"], "value": "Yg=="})
             assert json.loads(await stream.content.readline())["result"]["kv"]["value"] == "Yg=="
-        await gateway.ask(session, "/v3/election/resign", {"leader": won["leader"]})
-        status, refused = await gateway.ask(session, "/v3/election/leader", name)
+        await etcd_json.ask(session, "/v3/election/resign", {"leader": won["leader"]})
+        status, refused = await etcd_json.ask(session, "/v3/election/leader", name)
         assert (status, refused["message"]) == (500, locks.NO_LEADER)

@@ -17,12 +17,11 @@ from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
 from bench import ports
 from coordinator.api.etcd import budgets
-from tests.security import test_etcd_hostile_peers as hostile_peers
-from tests.support import conditions
+from tests.support import conditions, etcd_listener
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
-ADDRESS = hostile_peers.ADDRESS
+ADDRESS = etcd_listener.ADDRESS
 HAPROXY = """\
 defaults
   mode http
@@ -72,7 +71,7 @@ async def slow_line(port):
 
 @pytest.mark.haproxy
 async def test_parallel_large_puts_and_health_checks_pass_through_haproxy(tmp_path):
-    async with hostile_peers.serving(tmp_path) as served:
+    async with etcd_listener.serving(tmp_path) as served:
         front, token = ports.free(), (("authorization", served._token),)
         (tmp_path / "ca.pem").write_bytes(served._pems[0])
         text = HAPROXY.format(address=ADDRESS, front=front, back=served.port, directory=tmp_path)
@@ -81,10 +80,10 @@ async def test_parallel_large_puts_and_health_checks_pass_through_haproxy(tmp_pa
             try:
                 async with grpc.aio.insecure_channel(f"{ADDRESS}:{front}") as channel:
                     check = channel.unary_unary("/grpc.health.v1.Health/Check")
-                    assert await check(b"", wait_for_ready=True, timeout=hostile_peers.ENDS_S) == b"\x08\1"
+                    assert await check(b"", wait_for_ready=True, timeout=etcd_listener.ENDS_S) == b"\x08\1"
                     keys, options = (
                         rpc_pb2_grpc.KVStub(channel),
-                        {"metadata": token, "timeout": hostile_peers.ENDS_S},
+                        {"metadata": token, "timeout": etcd_listener.ENDS_S},
                     )
                     requests = [
                         rpc_pb2.PutRequest(key=b"big/%d" % number, value=bytes(200_000)) for number in range(20)
@@ -97,7 +96,7 @@ async def test_parallel_large_puts_and_health_checks_pass_through_haproxy(tmp_pa
 
 
 async def test_a_lease_is_renewed_during_a_large_read_on_a_slow_line(tmp_path):
-    async with hostile_peers.serving(tmp_path) as served, slow_line(served.port) as (port, passed):
+    async with etcd_listener.serving(tmp_path) as served, slow_line(served.port) as (port, passed):
         credentials, token = grpc.ssl_channel_credentials(*served._pems), (("token", served._token),)
         options = (("grpc.http2.lookahead_bytes", 2**22),)  # the socket is the bottleneck, not the window
         async with grpc.aio.secure_channel(f"{ADDRESS}:{port}", credentials, options) as channel:
@@ -106,7 +105,7 @@ async def test_a_lease_is_renewed_during_a_large_read_on_a_slow_line(tmp_path):
                 await keys.Put(rpc_pb2.PutRequest(key=b"data/%d" % number, value=bytes(2**20)), metadata=token)
             lease = await leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=10), metadata=token)
             read = keys.Range(rpc_pb2.RangeRequest(key=b"data/", range_end=b"data0"), metadata=token)
-            with anyio.fail_after(hostile_peers.ENDS_S):
+            with anyio.fail_after(etcd_listener.ENDS_S):
                 await conditions.eventually(lambda: sum(passed) >= 30_000)
                 renewals = leases.LeaseKeepAlive([rpc_pb2.LeaseKeepAliveRequest(ID=lease.ID)], metadata=token)
                 assert [renewal.TTL async for renewal in renewals] == [10]
@@ -115,7 +114,7 @@ async def test_a_lease_is_renewed_during_a_large_read_on_a_slow_line(tmp_path):
 
 
 async def test_curl_gets_the_json_api_over_http2(tmp_path):
-    async with hostile_peers.serving(tmp_path) as served:
+    async with etcd_listener.serving(tmp_path) as served:
         (tmp_path / "ca.pem").write_bytes(served._pems[0])
 
         async def curl(path, *options, body=None):
@@ -154,7 +153,7 @@ async def test_curl_gets_the_json_api_over_http2(tmp_path):
 
 async def test_json_responses_over_http1_take_turns_at_the_budget_of_the_port(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "KV_ETCD_PORT_BYTES", 2**20)  # for one response
-    async with hostile_peers.serving(tmp_path) as served:
+    async with etcd_listener.serving(tmp_path) as served:
         context = ssl.create_default_context(cadata=served._pems[0].decode())
         context.load_cert_chain(tmp_path / "both.pem")
         connector, headers = aiohttp.TCPConnector(ssl=context), {"Authorization": served._token}

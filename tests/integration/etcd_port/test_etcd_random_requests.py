@@ -11,9 +11,7 @@ import re
 import pytest
 
 from coordinator.api.etcd import json_gateway, json_messages, listener
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.integration.etcd_port import test_etcd_api_json as gateway
-from tests.support import manual
+from tests.support import etcd_json, etcd_shop, manual
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
@@ -90,18 +88,22 @@ def test_the_manual_lists_the_differences():
 
 async def test_what_etcd_accepts_has_the_same_answer_or_an_explanation(tmp_path, seed):
     requests = Requests(random.Random(seed))
-    async with gateway.real_etcd(tmp_path) as theirs, shops.opened(tmp_path) as shop, gateway.asking(shop) as ours:
+    async with (
+        etcd_json.real_etcd(tmp_path) as theirs,
+        etcd_shop.opened(tmp_path) as shop,
+        etcd_json.asking(shop) as ours,
+    ):
         for _ in range(REQUESTS):
             path, body = requests.make()
-            status, answer = await gateway.ask(ours, path, body)
+            status, answer = await etcd_json.ask(ours, path, body)
             if status != 200 and any(re.search(pattern, answer["message"]) for pattern in EXPLAINED):
                 continue  # etcd would get keys that the port lacks
-            expected_status, expected = await gateway.ask(theirs, path, body)
+            expected_status, expected = await etcd_json.ask(theirs, path, body)
             if expected_status != 200 and status == 200:  # a lenient spelling, such as 1.0
                 method = json_gateway.PATHS[path.removeprefix("/v3")].partition("/")[2]
                 takes = next(row.takes for row in listener.ROWS if row.method == method)
                 request = json_messages.parse_request_body(body.encode(), takes)
-                expected_status, expected = await gateway.ask(theirs, path, json_messages.encode(request).decode())
+                expected_status, expected = await etcd_json.ask(theirs, path, json_messages.encode(request).decode())
             assert (status == 200) == (expected_status == 200), (path, body[:300], answer, expected)
             if status == 200:
-                assert gateway.alike(answer) == gateway.alike(expected), (path, body[:300])
+                assert etcd_json.alike(answer) == etcd_json.alike(expected), (path, body[:300])

@@ -8,8 +8,7 @@ from bench import ports
 from coordinator import names
 from coordinator.mic.state import keys
 from coordinator.runtime.roles import etcd_relay
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import conditions, mic_world
+from tests.support import conditions, etcd_shop, mic_world
 from tiercast import errors
 from tiercast.common import endpoints
 
@@ -139,7 +138,7 @@ async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: s
 
 
 async def test_the_active_coordinator_is_found_from_its_lease_and_the_document() -> None:
-    for document, found in ((None, None), (shops.with_port(2379), endpoints.Endpoint(HOST, 2379))):
+    for document, found in ((None, None), (etcd_shop.with_port(2379), endpoints.Endpoint(HOST, 2379))):
         world = mic_world.World(document=document)
         async with world.running():
             other = names.ServerId("id-other")
@@ -148,7 +147,7 @@ async def test_the_active_coordinator_is_found_from_its_lease_and_the_document()
 
 
 async def test_the_lookup_does_not_read_the_other_servers_or_the_history(monkeypatch) -> None:
-    world = mic_world.World(document=shops.with_port(2379))
+    world = mic_world.World(document=etcd_shop.with_port(2379))
     await world.open()
     scanned, scan = [], world.store.scan
     monkeypatch.setattr(world.store, "scan", lambda prefix, **more: scanned.append(prefix) or scan(prefix, **more))

@@ -16,8 +16,7 @@ from coordinator.config import core_params
 from coordinator.runtime.relay import ic, relay_etcd
 from coordinator.runtime.roles import etcd_listener, etcd_relay, mic
 from coordinator.trust import authority, certificates
-from tests.integration.servers import test_mic_roles as roles
-from tests.support import conditions
+from tests.support import conditions, core_roles
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 ROLES = pytest.mark.parametrize(
@@ -29,7 +28,7 @@ ROLES = pytest.mark.parametrize(
 async def server(tmp_path, monkeypatch):
     monkeypatch.setattr(etcd_relay, "LISTEN_RETRY_S", 0.01)
     monkeypatch.setattr(relay_etcd, "RENEWAL_CHECK_S", 0.01)
-    async with roles.first_server(tmp_path) as (first, _):
+    async with core_roles.first_server(tmp_path) as (first, _):
         yield first
 
 
@@ -44,7 +43,7 @@ async def reaches(instance, health, code=""):
 
 def is_open(port):
     with socket.socket() as probe:
-        return probe.connect_ex((roles.C1, port)) == 0
+        return probe.connect_ex((core_roles.C1, port)) == 0
 
 
 @ROLES
@@ -62,7 +61,7 @@ async def test_the_etcd_port_opens_moves_and_closes_without_a_restart(server, ki
 
 @ROLES
 async def test_a_role_is_degraded_until_its_new_etcd_port_is_free_or_withdrawn(server, kind, params):
-    with socket.create_server((roles.C1, 0)) as other:
+    with socket.create_server((core_roles.C1, 0)) as other:
         port = other.getsockname()[1]
         async with server.running("role", kind(), params(port=ports.free())) as instance:
             await change(instance, etcd_port=port)
@@ -83,7 +82,7 @@ async def test_a_client_without_a_certificate_loses_its_connection_when_certific
     async with server.running("mic1", mic.MicRole(), params) as instance, aiohttp.ClientSession() as session:
 
         async def version():
-            async with session.get(f"https://{roles.C1}:{port}/version", ssl=trust) as response:
+            async with session.get(f"https://{core_roles.C1}:{port}/version", ssl=trust) as response:
                 return await response.json()
 
         assert "etcdserver" in await version()
@@ -104,7 +103,7 @@ async def test_a_certificate_from_a_wrong_clock_is_replaced_once_the_clock_is_ri
         with monkeypatch.context() as patched:
             patched.setattr(type(listener._context.clock), "wall", lambda _self: wrong)
             from_wrong_clock = listener._current_tls()
-        async with session.get(f"https://{roles.C1}:{port}/version", ssl=trust) as response:
+        async with session.get(f"https://{core_roles.C1}:{port}/version", ssl=trust) as response:
             assert (response.status, listener._current_tls() == from_wrong_clock) == (200, False)
 
 
@@ -126,13 +125,16 @@ async def test_a_change_does_not_wait_for_a_campaign(server):
 async def test_the_plain_port_opens_and_closes_in_place_and_does_not_hold_up_the_other(server):
     own, port = ports.several(2)
     async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=own, etcd_port=port)) as instance:
-        with socket.create_server((roles.C1, 0)) as other:
+        with socket.create_server((core_roles.C1, 0)) as other:
             plain = other.getsockname()[1]
             await change(instance, etcd_plain_port=plain)
             await reaches(instance, "degraded", "port_taken")
             assert is_open(port)
         await reaches(instance, "healthy")
-        async with aiohttp.ClientSession() as session, session.get(f"http://{roles.C1}:{plain}/readyz") as response:
+        async with (
+            aiohttp.ClientSession() as session,
+            session.get(f"http://{core_roles.C1}:{plain}/readyz") as response,
+        ):
             assert await response.text() == "ok\n"
         await change(instance, etcd_plain_port=None)
         assert (is_open(port), is_open(plain)) == (True, False)
@@ -154,7 +156,7 @@ async def test_clients_of_its_host_name_get_the_operators_certificate_also_after
         trust.load_cert_chain(identity / "server.pem", identity / "server.key")
         trust.set_alpn_protocols([protocol])
         async with await anyio.connect_tcp(
-            roles.C1, port, ssl_context=trust, tls_hostname=name, tls_standard_compatible=False
+            core_roles.C1, port, ssl_context=trust, tls_hostname=name, tls_standard_compatible=False
         ) as stream:
             await stream.send(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
             assert await stream.receive()
@@ -167,10 +169,12 @@ async def test_clients_of_its_host_name_get_the_operators_certificate_also_after
         await reaches(instance, "healthy")
         for protocol in ("h2", "http/1.1"):
             assert await handshake("etcd.example.org", operator.ca_pem, protocol) == protocol
-            assert await handshake(roles.C1, (identity / "ca.pem").read_bytes(), protocol) == protocol
+            assert await handshake(core_roles.C1, (identity / "ca.pem").read_bytes(), protocol) == protocol
         issue("*.example.net")
         await conditions.eventually(lambda: handshake("kv.example.net", operator.ca_pem, "h2"), ignoring=(OSError,))
         anonymous = ssl.create_default_context(cadata=operator.ca_pem.decode())
         async with aiohttp.ClientSession() as session:
             with pytest.raises(aiohttp.ClientError):
-                await session.get(f"https://{roles.C1}:{port}/livez", ssl=anonymous, server_hostname="kv.example.net")
+                await session.get(
+                    f"https://{core_roles.C1}:{port}/livez", ssl=anonymous, server_hostname="kv.example.net"
+                )

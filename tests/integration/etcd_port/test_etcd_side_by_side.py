@@ -17,8 +17,7 @@ import grpc.aio
 import pytest
 from aetcd.rpc import rpc_pb2
 
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.support import etcd_cluster, etcd_requests, etcd_sides
+from tests.support import etcd_cluster, etcd_requests, etcd_shop, etcd_sides
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 
@@ -37,7 +36,7 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @asynccontextmanager
 async def both(directory: pathlib.Path, real: str) -> AsyncIterator[tuple[etcd_sides.Side, etcd_sides.Side]]:
     """Ours, and the real one."""
-    async with shops.opened(directory) as shop:
+    async with etcd_shop.opened(directory) as shop:
         pems = [(directory / name).read_bytes() for name in ("ca.pem", "key.pem", "cert.pem")]
         credentials = grpc.ssl_channel_credentials(*pems)
         async with (
@@ -83,7 +82,7 @@ async def python_client(**given: object) -> str:
 
 
 async def test_pythons_client_finds_the_same(tmp_path: pathlib.Path, real: str) -> None:
-    async with shops.opened(tmp_path) as shop:
+    async with etcd_shop.opened(tmp_path) as shop:
         files = {
             name: str(tmp_path / f"{file}.pem")
             for name, file in (("ca_cert", "ca"), ("cert_key", "key"), ("cert_cert", "cert"))

@@ -8,9 +8,7 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import leader_route, listener, lock_messages, refusals, resumption, standby_service
-from tests.integration.etcd_port import test_etcd_api_json as gateway
-from tests.integration.etcd_port import test_etcd_api_programs as programs
-from tests.support import conditions, etcd_standby
+from tests.support import conditions, etcd_accounts, etcd_json, etcd_standby
 from tiercast.api import base, people
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -22,7 +20,7 @@ async def cluster(tmp_path, monkeypatch):
         monkeypatch.setattr(leader_route, name, 600.0)
     monkeypatch.setattr(leader_route, "AGAIN_S", 0.01)
     async with etcd_standby.running(tmp_path) as running:
-        running.issued = await programs.as_program(running.shop, tmp_path / "app", "kv:/kv/app/:rw")
+        running.issued = await etcd_accounts.as_program(running.shop, tmp_path / "app", "kv:/kv/app/:rw")
         yield running
 
 
@@ -92,18 +90,18 @@ async def test_an_idle_watch_survives_a_compaction_before_the_failover(cluster, 
 
 
 async def test_a_json_watch_continues_and_the_pages_are_served(cluster, direct, take_over):
-    async with gateway.asking(cluster.shop, "") as session:
+    async with etcd_json.asking(cluster.shop, "") as session:
         for page in ("/version", "/health", "/metrics"):
             assert (await session.get(page)).status == 200
-        assert (await gateway.ask(session, "/v3/kv/put", {"key": gateway.b("other")}))[0] == 403
-        async with session.post("/v3/watch", json={"create_request": {"key": gateway.b("app/a")}}) as response:
+        assert (await etcd_json.ask(session, "/v3/kv/put", {"key": etcd_json.b("other")}))[0] == 403
+        async with session.post("/v3/watch", json={"create_request": {"key": etcd_json.b("app/a")}}) as response:
             assert json.loads(await response.content.readline())["result"]["created"]
             cluster.crash()
             await direct.Put(key=b"app/a", value=b"between")
             await take_over()
             (event,) = json.loads(await response.content.readline())["result"]["events"]
-            assert event["kv"]["value"] == gateway.b("between")
-        assert (await gateway.ask(session, "/v3/kv/put", {"key": gateway.b("app/a")}))[0] == 200
+            assert event["kv"]["value"] == etcd_json.b("between")
+        assert (await etcd_json.ask(session, "/v3/kv/put", {"key": etcd_json.b("app/a")}))[0] == 200
 
 
 async def test_only_the_next_leader_answers_a_renewal(cluster, client, direct, take_over):
@@ -180,7 +178,7 @@ async def test_the_audit_log_names_the_client_and_its_address(cluster):
     context.load_cert_chain(shop.directory / "cert.pem", shop.directory / "key.pem")
     connector = aiohttp.TCPConnector(ssl=context, local_addr=(etcd_standby.CLIENT_HOST, 0))
     async with aiohttp.ClientSession(f"https://{etcd_standby.HOST}:{shop.port}", connector=connector) as session:
-        assert (await gateway.ask(session, "/v3/kv/put", {"key": gateway.b("other")}))[0] == 403
+        assert (await etcd_json.ask(session, "/v3/kv/put", {"key": etcd_json.b("other")}))[0] == 403
     _code, audit = await shop.world.ask(shop.mic, base.Verb.AUDIT)
     assert [(entry["who"], entry["source"]) for entry in audit["entries"] if entry["verb"] == base.Verb.KV_PUT] == [
         ("app", etcd_standby.CLIENT_HOST)
@@ -190,8 +188,8 @@ async def test_the_audit_log_names_the_client_and_its_address(cluster):
 async def test_a_standby_without_a_quorum_closes_its_connections(cluster, client, monkeypatch):
     stream = client.Watch()
     await create_watch(stream, b"app/a")
-    async with gateway.asking(cluster.shop, "") as session:
-        response = await session.post("/v3/watch", json={"create_request": {"key": gateway.b("app/a")}})
+    async with etcd_json.asking(cluster.shop, "") as session:
+        response = await session.post("/v3/watch", json={"create_request": {"key": etcd_json.b("app/a")}})
         monkeypatch.setattr(leader_route, "QUORUM_S", 0.05)
         cluster.reads_with_quorum = 1
         assert (await etcd_standby.status_of(stream))[0] == "UNAVAILABLE"
@@ -207,8 +205,8 @@ async def test_a_leader_that_takes_no_forwarded_calls_gets_the_bytes(cluster, cl
     other.lead(cluster.shop.mic)
     await cluster.elect(other)
     assert (await etcd_standby.status_of(stream))[0] == "UNAVAILABLE"
-    async with gateway.asking(cluster.shop) as session:
-        assert (await gateway.ask(session, "/v3/kv/put", {"key": gateway.b("app/a")}))[0] == 200
+    async with etcd_json.asking(cluster.shop) as session:
+        assert (await etcd_json.ask(session, "/v3/kv/put", {"key": etcd_json.b("app/a")}))[0] == 200
         assert not cluster.standby.route._connections
 
 

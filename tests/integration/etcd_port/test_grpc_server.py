@@ -15,8 +15,7 @@ from coordinator.domains import accounts
 from coordinator.hop import handshake_queue
 from coordinator.store.backends import memory
 from coordinator.support import tcp
-from tests.security import test_etcd_hostile_peers as hostile_peers
-from tests.support import conditions
+from tests.support import conditions, etcd_listener
 from tiercast.common import limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -26,10 +25,10 @@ CODE = grpc.StatusCode
 @contextlib.asynccontextmanager
 async def connected(directory):
     """Yield a channel to a coordinator, and the metadata with the administrator's token."""
-    async with hostile_peers.serving(directory) as served:
+    async with etcd_listener.serving(directory) as served:
         credentials = grpc.ssl_channel_credentials(*served._pems)
-        async with grpc.aio.secure_channel(f"{hostile_peers.ADDRESS}:{served.port}", credentials) as channel:
-            with anyio.fail_after(2 * hostile_peers.ENDS_S):
+        async with grpc.aio.secure_channel(f"{etcd_listener.ADDRESS}:{served.port}", credentials) as channel:
+            with anyio.fail_after(2 * etcd_listener.ENDS_S):
                 yield channel, (("token", served._token),)
 
 
@@ -107,5 +106,5 @@ async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
 async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_rejected(tmp_path, monkeypatch):
     monkeypatch.setattr(handshake_queue, "OVERLOAD", 1)
     monkeypatch.setattr(tcp, "idle_s", lambda _connected: 5.0)
-    async with hostile_peers.serving(tmp_path) as served:
+    async with etcd_listener.serving(tmp_path) as served:
         assert await served.by_grpc() == 0

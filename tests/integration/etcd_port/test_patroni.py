@@ -22,9 +22,7 @@ import pytest
 from bench import ports
 from bench.demo import cleanup
 from tests.integration import two_site_cluster
-from tests.integration.etcd_port import test_etcd_api as shops
-from tests.integration.etcd_port import test_etcd_api_programs as programs
-from tests.support import conditions
+from tests.support import conditions, etcd_accounts, etcd_shop
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.root, pytest.mark.patroni]
 USER = "postgres"
@@ -158,12 +156,12 @@ async def replicated(primary: Node) -> None:
     await wait_for_result(primary, f"select count(*) > 0 from pg_stat_replication where flush_lsn >= '{written}'", "t")
 
 
-async def read_key(shop: shops.Shop, name: str) -> dict[str, Any]:
+async def read_key(shop: etcd_shop.Shop, name: str) -> dict[str, Any]:
     (item,) = (await shop.json("get", f"/service/demo/{name}"))["kvs"]
     return item
 
 
-async def pass_one_ttl(shop: shops.Shop, *running: Node) -> None:
+async def pass_one_ttl(shop: etcd_shop.Shop, *running: Node) -> None:
     """Advance the store's clock, which otherwise stands still, by more than a lease's TTL. After each step, wait until
     the running nodes have renewed their leases.
     """
@@ -181,10 +179,10 @@ async def pass_one_ttl(shop: shops.Shop, *running: Node) -> None:
 @pytest.mark.system
 async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path, base: pathlib.Path) -> None:
     async with (
-        shops.opened(tmp_path) as shop,
+        etcd_shop.opened(tmp_path) as shop,
         aiohttp.ClientSession() as session,
     ):
-        await programs.as_program(shop, tmp_path / "program", "kv:/kv//service/:rw")
+        await etcd_accounts.as_program(shop, tmp_path / "program", "kv:/kv//service/:rw")
         for path in (tmp_path / "program").iterdir():
             shutil.copy(path, base)
         first, second = (Node(base, name, shop.port) for name in ("first", "second"))

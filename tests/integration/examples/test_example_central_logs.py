@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.integration import printed_examples, two_site_cluster
-from tests.integration.examples.test_example_chain_runs import run
+from tests.integration.command_lines import run
 
 pytestmark = [pytest.mark.root, pytest.mark.rsyslog, pytest.mark.system]
 

@@ -9,7 +9,8 @@ import pytest
 
 from bench.demo import addresses, cleanup
 from nodeagent.supervision import memory_directory
-from tests.integration.examples import test_example_chain_runs as example
+from tests.integration import command_lines
+from tests.integration.examples import chain_branch
 from tests.support import conditions, loaded_commands
 
 pytestmark = [
@@ -19,7 +20,7 @@ pytestmark = [
         not (shutil.which("redis-server") and shutil.which("/usr/sbin/nginx")), reason="needs Redis and nginx"
     ),
 ]
-PLACES = {**example.PLACES, "b001-c": addresses.ServerAddress("b001-c", "b001", "127.0.63.13")}
+PLACES = {**chain_branch.PLACES, "b001-c": addresses.ServerAddress("b001-c", "b001", "127.0.63.13")}
 SITE = """
 sites:
   NAME:
@@ -40,7 +41,7 @@ class Visitors(threading.Thread):
 
     def run(self):
         while not self.done.wait(0.05):
-            if visit := example.visit():
+            if visit := chain_branch.visit():
                 self.numbers.append(visit[0])
 
     def check(self, step):
@@ -65,7 +66,7 @@ class Branch:
             self.run(line)
 
     def run(self, line):
-        return example.run(self.world, line)
+        return command_lines.run(self.world, line)
 
     def apply(self, site, settings=""):
         (self.world.root / "chain.yaml").write_text(self.text + SITE.replace("NAME", site) + settings)

@@ -4,15 +4,16 @@ import contextlib
 import datetime as dt
 import http.client
 import re
-import shlex
 import shutil
 import zoneinfo
 
 import pytest
 
-from bench.demo import addresses, cleanup
+from bench.demo import cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
+from tests.integration.command_lines import run
+from tests.integration.examples.chain_branch import PLACES, visit
 from tests.support import loaded_commands
 
 pytestmark = [
@@ -21,14 +22,6 @@ pytestmark = [
         not (shutil.which("redis-server") and shutil.which("/usr/sbin/nginx")), reason="needs Redis and nginx"
     ),
 ]
-PLACES = {
-    place.name: place
-    for place in (
-        addresses.ServerAddress("c1", "central", "127.0.62.1"),
-        addresses.ServerAddress("b001-a", "b001", "127.0.63.11"),
-        addresses.ServerAddress("b001-b", "b001", "127.0.63.12"),
-    )
-}
 
 
 @pytest.fixture
@@ -42,28 +35,6 @@ def world():
             cleanup.sweep(running.root)
             for name in PLACES:
                 memory_directory.remove_all(running.directory(name))
-
-
-def run(world, line, code=0):
-    words, _, file = line.partition(" > ")
-    ran = world.run(*shlex.split(words))
-    assert ran.code == code, ran
-    if file:
-        (world.root / file).write_text(ran.out)
-    return ran.out
-
-
-def visit():
-    """Return the visitor's number and tax, or None while the shop does not respond."""
-    connection = http.client.HTTPConnection(PLACES["b001-a"].address, 8080, timeout=20)
-    try:
-        connection.request("GET", "/")
-        match = re.match(r"Visitor (\d+) pays (\d+)% tax", connection.getresponse().read().decode())
-    except (OSError, http.client.HTTPException):  # A shop that stops can cut off its response.
-        return None
-    finally:
-        connection.close()
-    return match and (int(match[1]), match[2])
 
 
 def served():

@@ -14,7 +14,7 @@ import pytest
 from bench.demo import cleanup
 from nodeagent.supervision import memory_directory
 from tests.integration import printed_examples, two_site_cluster
-from tests.integration.examples.test_example_chain_runs import run
+from tests.integration.command_lines import run
 from tests.integration.printed_examples import page
 from tests.support import containers
 

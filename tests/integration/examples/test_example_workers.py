@@ -3,7 +3,7 @@
 import pytest
 
 from tests.integration import printed_examples, two_site_cluster
-from tests.integration.examples.test_example_chain_runs import run
+from tests.integration.command_lines import run
 from tests.integration.printed_examples import page
 
 pytestmark = [pytest.mark.root, pytest.mark.programs, pytest.mark.rq, pytest.mark.system]

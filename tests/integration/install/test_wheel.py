@@ -17,8 +17,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import cleanup
-from tests.integration.api import test_cli_process as process
-from tests.support import old_pickles
+from tests.support import cli_process, old_pickles
 from tests.tidy import tree
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]  # in CI, .ci/fresh runs the demo from a wheel
@@ -144,7 +143,7 @@ def test_the_readme_and_the_tour_work_outside_of_a_checkout(installed: pathlib.P
     assert len(blocks) > 8
     script = short / "tour.sh"
     script.write_text(AGAIN + "".join(blocks).replace("/tmp/tour", f"{short}/tour"), encoding="utf-8")
-    screen = process.Screen()
+    screen = cli_process.Screen()
     running = subprocess.Popen(
         [installed / "tiercast", "dev", "--no-discovery", "--", "bash", script],
         cwd=short,
@@ -156,7 +155,7 @@ def test_the_readme_and_the_tour_work_outside_of_a_checkout(installed: pathlib.P
         start_new_session=True,
     )
     os.close(screen.theirs)
-    with process.ended(running):
+    with cli_process.ended(running):
         seen = typed_through(screen, running)
     screen.close()
     assert running.returncode == 0, seen  # includes `status --exit-code`, so everything has converged
@@ -171,7 +170,7 @@ def test_the_readme_and_the_tour_work_outside_of_a_checkout(installed: pathlib.P
     assert not (short / "tour").exists()
 
 
-def typed_through(screen: process.Screen, running: "subprocess.Popen[str]") -> str:
+def typed_through(screen: cli_process.Screen, running: "subprocess.Popen[str]") -> str:
     """Answer every question until the script ends; all that it showed."""
     reported, ends = "", time.monotonic() + TOUR_S
     while running.poll() is None:

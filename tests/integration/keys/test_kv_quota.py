@@ -10,8 +10,7 @@ import pytest
 
 from coordinator.config import core_params, model
 from coordinator.runtime.roles import mic, ws
-from tests.integration.servers import test_mic_roles as mic_roles
-from tests.support import builders, mic_world
+from tests.support import builders, core_roles, mic_world
 from tiercast.api import base, kv
 from tiercast.common import limits
 
@@ -22,7 +21,7 @@ WRITERS = 8
 
 def labelled(word: str) -> model.Document:
     """The system, with a word that makes it another document."""
-    return builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"word": word}), mic_roles.two_sites())
+    return builders.modify(lambda plain: plain["servers"]["c1"].update(labels={"word": word}), core_roles.two_sites())
 
 
 def test_whoever_fills_the_quota_delays_no_apply(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,20 +45,20 @@ def test_whoever_fills_the_quota_delays_no_apply(tmp_path: pathlib.Path, monkeyp
 
     async def main() -> None:
         async with (
-            mic_roles.first_server(tmp_path) as (c1, token),
+            core_roles.first_server(tmp_path) as (c1, token),
             c1.running("mic1", mic.MicRole(), core_params.MicParams()),
             c1.running("ws1", ws.WsRole(), core_params.WsParams()) as served,
             anyio.create_task_group() as tasks,
         ):
-            await mic_roles.enrolled(served, token, tmp_path / "n1")
+            await core_roles.enrolled(served, token, tmp_path / "n1")
             for number in range(WRITERS):
                 tasks.start_soon(writing, served, token, number)
             await mic_world.until(lambda: codes.get("no_space", 0) > WRITERS)
             for word in ("one", "two", "three"):
                 source = base.Source(files=(mic_world.file(labelled(word)),))
-                await mic_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
+                await core_roles.ask(served, token, base.Verb.APPLY, base.Apply(source=source))
                 await refused_again()
-            used = await mic_roles.ask(served, token, base.Verb.KV_USAGE, kv.Nothing())
+            used = await core_roles.ask(served, token, base.Verb.KV_USAGE, kv.Nothing())
             assert used["size_bytes"] <= QUOTA_BYTES
             tasks.cancel_scope.cancel()
 

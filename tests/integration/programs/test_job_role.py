@@ -8,7 +8,7 @@ import pytest
 from nodeagent.roles import job_type
 from nodeagent.supervision import active_state, job_folder
 from tests.integration import nodes
-from tests.integration.programs.test_process_role import asynchronous
+from tests.integration.programs.process_roles import asynchronous
 from tests.support import conditions, timers
 from tiercast.api import job_messages
 

@@ -1,13 +1,11 @@
 """Roles hosted by a node, with real programs: started, reloaded, restarted, refused, looping, stopped, left over."""
 
-import functools
 import pathlib
 import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Coroutine
 from typing import Any
 
 import anyio
@@ -21,21 +19,11 @@ from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
 from nodeagent.supervision import active_state, exits, orphans
 from tests.integration import nodes, processes
+from tests.integration.programs.process_roles import SERVICE, asynchronous, plain, service
 from tests.support import conditions
 
 pytestmark = pytest.mark.integration
 
-SERVICE = """
-import os, pathlib, signal, socket, sys, time
-path = pathlib.Path(sys.argv[2])
-def show(*_):
-    print("pid", os.getpid(), "config", path.read_text(), flush=True)
-signal.signal(signal.SIGHUP, show)
-show()  # before it is ready, for a test reads what it said then
-listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
-while True:
-    listener.accept()[0].close()
-"""
 FAMILY = """
 import subprocess, time
 subprocess.Popen(["sleep", "1000"])
@@ -50,33 +38,6 @@ print("up", flush=True)
 while True:
     time.sleep(1000)
 """
-QUICK = {"after": "20ms"}
-
-
-def asynchronous(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        anyio.run(functools.partial(test, **fixtures))
-
-    return run
-
-
-def service(port: int, config: str, **more: Any) -> tuple[str, str, dict[str, Any]]:
-    return (
-        "web1",
-        "process",
-        {
-            "command": [*processes.python(SERVICE), str(port), "{files}/service.conf"],
-            "files": {"service.conf": config},
-            "reload": "SIGHUP",
-            "ready": {"tcp": port},
-            **more,
-        },
-    )
-
-
-def plain(script: str, **more: Any) -> tuple[str, str, dict[str, Any]]:
-    return ("web1", "process", {"command": list(processes.python(script)), "ready": QUICK, **more})
 
 
 def script(text: str) -> dict[str, Any]:

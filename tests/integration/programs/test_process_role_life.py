@@ -20,7 +20,7 @@ from nodeagent.roles import process
 from nodeagent.roles.programs import watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
-from tests.integration.programs.test_process_role import QUICK, SERVICE, asynchronous, plain, service
+from tests.integration.programs.process_roles import QUICK, SERVICE, asynchronous, plain, service, sh
 from tests.support import conditions, timers
 
 pytestmark = pytest.mark.integration
@@ -51,10 +51,6 @@ class Page(http.server.BaseHTTPRequestHandler):
 print("begins", flush=True)
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Page).serve_forever()
 """
-
-
-def sh(script: str, **more: Any) -> tuple[str, str, dict[str, Any]]:
-    return ("web1", "process", {"command": ["sh", "-c", script], "ready": QUICK, **more})
 
 
 @asynchronous

@@ -23,8 +23,7 @@ from nodeagent.roles import probe_params, process_params, process_type
 from nodeagent.roles.programs import finished, notify_socket, probes
 from nodeagent.supervision import control_group, exits, ready_marks
 from tests.integration import nodes, processes
-from tests.integration.programs.test_process_role import QUICK, asynchronous, plain
-from tests.integration.programs.test_process_role_life import sh
+from tests.integration.programs.process_roles import QUICK, asynchronous, plain, sh
 from tests.support import conditions, timers
 
 pytestmark = pytest.mark.integration

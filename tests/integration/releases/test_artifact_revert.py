@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from bench.artifacts import branch
-from tests.integration.releases.test_artifacts import DATA_BYTES, put
+from tests.integration.releases.shop_artifacts import DATA_BYTES, put
 
 pytestmark = [
     pytest.mark.root,

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from bench.artifacts import branch, customer, releases
+from bench.artifacts import branch, customer
+from tests.integration.releases.shop_artifacts import DATA_BYTES, put
 from tests.support import artifact_trees
 
 pytestmark = [
@@ -13,7 +14,6 @@ pytestmark = [
     pytest.mark.story,
     pytest.mark.skipif(not branch.is_possible() or shutil.which("nft") is None, reason="needs ip, tc and nft"),
 ]
-DATA_BYTES = 800_000
 KBIT_PER_S = 1500
 
 
@@ -21,12 +21,6 @@ KBIT_PER_S = 1500
 def system():
     with branch.running() as running:
         yield running
-
-
-def put(system, version, seed):
-    folder = releases.build(system.world.root / f"build{version}", version, DATA_BYTES, seed=seed)
-    system.run("artifact", "put", str(folder), "--name", f"shop/{version}")
-    return folder
 
 
 def test_a_release_is_uploaded_pinned_and_run(system):

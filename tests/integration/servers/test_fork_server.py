@@ -15,6 +15,7 @@ from coordinator.host import procfs
 from nodeagent.main import preload
 from nodeagent.supervision import fork_client, fork_protocol, launcher, orphans
 from tests.integration import two_site_cluster
+from tests.integration.servers.process_facts import descriptors, words
 
 USAGE_ERROR = 64
 
@@ -45,17 +46,6 @@ def command(root, name, *arguments):
 
 def fork_servers(root):
     return [process.pid for process in cleanup.belonging(root) if cleanup.is_fork_server(process.pid)]
-
-
-def words(pid, name):
-    return tuple(pathlib.Path(f"/proc/{pid}/{name}").read_text(encoding="utf-8").rstrip("\0").split("\0"))
-
-
-def descriptors(pid):
-    try:
-        return {path.name: str(path.readlink()) for path in pathlib.Path(f"/proc/{pid}/fd").iterdir()}
-    except FileNotFoundError:
-        return {}
 
 
 def test_a_forked_worker_has_its_own_identity_and_outlives_the_fork_server(forks, processes, tmp_path):

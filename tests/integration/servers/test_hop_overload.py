@@ -11,7 +11,8 @@ from coordinator import names
 from coordinator.hop import credentials, dial, handshake_queue, serve, tls_session
 from coordinator.support import tcp
 from coordinator.trust import authority
-from tests.security import cluster, test_connection_floods
+from tests.security import cluster
+from tests.support import accepting_parent
 from tiercast.common import clock, limits
 
 ADDRESS = "127.0.0.1"
@@ -20,15 +21,15 @@ MANY = serve.ACCEPT_BATCH
 
 
 def new_credentials():
-    held = authority.create_authority(cluster.CLUSTER, test_connection_floods.WALL)
-    identity = authority.create_identity(held, names.ServerId("one"), test_connection_floods.WALL)
+    held = authority.create_authority(cluster.CLUSTER, accepting_parent.WALL)
+    identity = authority.create_identity(held, names.ServerId("one"), accepting_parent.WALL)
     return credentials.Credentials(identity, clock.SystemClock())
 
 
 async def answered(children):
     """Return how many children get a response to their handshake, after all of them have waited for a busy listener."""
     own = new_credentials()
-    server = await serve.serve(ADDRESS, 0, own, test_connection_floods.Links())
+    server = await serve.serve(ADDRESS, 0, own, accepting_parent.Links())
     session = tls_session.Session(own.client, server_side=False)
     session.receive(b"")
     count = 0
@@ -65,9 +66,9 @@ def test_a_rejected_child_learns_that_the_parent_is_busy(monkeypatch):
 
     async def main():
         own = new_credentials()
-        server = await serve.serve(ADDRESS, 0, own, test_connection_floods.Links())
+        server = await serve.serve(ADDRESS, 0, own, accepting_parent.Links())
         with pytest.raises(dial.BusyError):
-            await dial.dial(ADDRESS, server.port, own, test_connection_floods.Links())
+            await dial.dial(ADDRESS, server.port, own, accepting_parent.Links())
         await server.close("the test ends")
 
     monkeypatch.setattr(handshake_queue.HandshakeQueue, "take", reject_incoming)

@@ -16,8 +16,7 @@ from coordinator.config import core_params
 from coordinator.host import error_count, event_loop, unix_socket
 from coordinator.runtime.roles import etcd_relay, mic
 from coordinator.support import connection_errors, tcp
-from tests.integration.servers import test_mic_roles as roles
-from tests.support import conditions
+from tests.support import conditions, core_roles
 from tiercast.common import settings
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
@@ -38,32 +37,32 @@ def state(instance):
 async def coordinator_of(server, etcd_port):
     params = core_params.MicParams(port=ports.free(), etcd_port=etcd_port)
     async with server.running("mic1", mic.MicRole(), params) as instance:
-        async with await anyio.connect_tcp(roles.C1, params.port):
+        async with await anyio.connect_tcp(core_roles.C1, params.port):
             pass  # the coordinator's own port is open in every case
         yield instance
 
 
 async def test_a_coordinator_is_degraded_until_its_etcd_port_is_free(tmp_path):
-    with socket.create_server((roles.C1, 0)) as other:
+    with socket.create_server((core_roles.C1, 0)) as other:
         port = other.getsockname()[1]
-        async with roles.first_server(tmp_path) as (server, _), coordinator_of(server, port) as instance:
+        async with core_roles.first_server(tmp_path) as (server, _), coordinator_of(server, port) as instance:
             assert state(instance) == ("degraded", "port_taken")
             assert str(port) in instance.report().detail
             other.close()
             await conditions.eventually(lambda: state(instance) == ("healthy", ""))
-            async with await anyio.connect_tcp(roles.C1, port):
+            async with await anyio.connect_tcp(core_roles.C1, port):
                 pass
 
 
 async def test_a_coordinator_without_the_extra_is_degraded(tmp_path, monkeypatch):
     monkeypatch.delattr(coordinator.api.etcd, "forwarded_writes", raising=False)
     monkeypatch.setitem(sys.modules, "coordinator.api.etcd.forwarded_writes", None)
-    async with roles.first_server(tmp_path) as (server, _), coordinator_of(server, ports.free()) as instance:
+    async with core_roles.first_server(tmp_path) as (server, _), coordinator_of(server, ports.free()) as instance:
         assert state(instance) == ("degraded", "etcd_unavailable")
 
 
 async def test_a_coordinator_has_a_warning_until_it_can_open_its_control_socket(tmp_path):
-    async with roles.first_server(tmp_path) as (server, _):
+    async with core_roles.first_server(tmp_path) as (server, _):
         obstacle = anyio.Path(settings.ServerDirectoryLayout(server.directory).socket("store"))
         await obstacle.mkdir(parents=True)
         async with coordinator_of(server, None) as instance:
@@ -77,7 +76,7 @@ async def test_the_proxy_of_a_standby_has_a_problem_until_its_port_is_free():
         return None
 
     proxy = etcd_relay.LeaderProxy(no_leader, None)
-    with socket.create_server((roles.C1, 0)) as other:
+    with socket.create_server((core_roles.C1, 0)) as other:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(proxy.run, *other.getsockname())
             await conditions.eventually(lambda: proxy.problem.code == "port_taken")
@@ -98,13 +97,13 @@ async def test_a_bug_in_every_grpc_connection_is_counted_and_becomes_a_warning(t
     def connect():
         with (
             contextlib.suppress(OSError),
-            client.wrap_socket(socket.create_connection((roles.C1, port))) as tls,
+            client.wrap_socket(socket.create_connection((core_roles.C1, port))) as tls,
         ):
             tls.recv(1)
 
     params = core_params.MicParams(port=ports.free(), etcd_port=port, etcd_certificates=False)
     async with (
-        roles.first_server(tmp_path) as (server, _),
+        core_roles.first_server(tmp_path) as (server, _),
         server.running("mic1", mic.MicRole(), params) as instance,
     ):
         monkeypatch.setattr(tcp, "limit_unsent", broken)

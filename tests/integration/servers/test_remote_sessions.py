@@ -12,7 +12,7 @@ import pytest
 
 from bench.demo import cluster
 from tests.integration import two_site_cluster
-from tests.integration.servers import test_private_sites as nat
+from tests.integration.servers import nat_network
 from tests.support import loaded_commands
 
 pytestmark = [
@@ -20,9 +20,9 @@ pytestmark = [
     pytest.mark.system,
     pytest.mark.skipif(shutil.which("nft") is None, reason="needs nftables"),
 ]
-network = nat.network
+network = nat_network.network
 
-PLACES = {name: nat.PLACES[name] for name in ("hq1", "b2-a")}
+PLACES = {name: nat_network.PLACES[name] for name in ("hq1", "b2-a")}
 SINK = """
 import socket
 for connection, _ in iter(socket.create_server(("", 9000)).accept, None):
@@ -69,8 +69,8 @@ DOWNLOAD = (
 def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):
     with loaded_commands.World(PLACES) as world:
         world.inside = {
-            "": nat.inside("hq"),
-            **{name: nat.inside(place.site) for name, place in PLACES.items()},
+            "": nat_network.inside("hq"),
+            **{name: nat_network.inside(place.site) for name, place in PLACES.items()},
         }
 
         def run(*words, data=b""):
@@ -87,7 +87,7 @@ def test_bytes_pass_exactly_through_commands_copies_and_a_forward(network):
             assert done.returncode == 0, f"{done.stderr}\n{world.log_ends(20)}"
             return done
 
-        place = ("--name", "hq1", "--address", nat.HEAD_OFFICE, "--site", "hq")
+        place = ("--name", "hq1", "--address", nat_network.HEAD_OFFICE, "--site", "hq")
         run("server", "init", *place, "--master-domain", "acme", "--dir", str(world.directory("hq1")))
         world.start("hq1")
         two_site_cluster.until(lambda: world.run("status").code == 0, "the API responds")

@@ -12,7 +12,7 @@ from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import run_server
 from nodeagent.servershell import events, shell
 from nodeagent.supervision import orphans
-from tests.integration.servers import test_servershell
+from tests.integration.servers import lone_agent
 from tests.support import conditions
 from tiercast.common import clock, settings
 
@@ -47,13 +47,13 @@ def act(root: pathlib.Path, outputs: Sequence[object], released: threading.Event
     layout = settings.ServerDirectoryLayout(root)
     first = bootstrap.FirstServerOptions(
         name="c1",
-        address=test_servershell.ADDRESS,
+        address=lone_agent.ADDRESS,
         site="central",
         master_domain="acme",
         fqdn="acme.example",
     )
     system = clock.SystemClock()
-    bootstrap.initialise(layout, first, test_servershell.document(), system, clock.SystemRandom())
+    bootstrap.initialise(layout, first, lone_agent.document(), system, clock.SystemRandom())
     for folder in (layout.run, layout.logs, layout.nodes):
         folder.mkdir(exist_ok=True)
     (layout.nodes / NODE / "last-good").mkdir(parents=True)

@@ -15,7 +15,7 @@ from bench.demo import cleanup, cluster
 from coordinator.host import procfs
 from nodeagent.main import immortal
 from tests.integration import two_site_cluster
-from tests.integration.servers import test_fork_server
+from tests.integration.servers import process_facts
 from tests.support import release_builds
 
 ADDRESS = "127.0.58.1"
@@ -50,7 +50,7 @@ def running(directory, inherited=(), **variables):
     try:
         two_site_cluster.until(lambda: log.read_text().count("node started") == 2, log.read_text)
         children = [stat.pid for stat in procfs.processes() if stat.parent == agent.pid]
-        workers = [pid for pid in children if "node" in test_fork_server.words(pid, "cmdline")]
+        workers = [pid for pid in children if "node" in process_facts.words(pid, "cmdline")]
         (fork_server,) = filter(cleanup.is_fork_server, children)
         yield agent, fork_server, workers
     finally:
@@ -74,13 +74,13 @@ def test_the_agent_keeps_its_identity_and_passes_nothing_on(directory):
         ),
     ):
         assert {stack(pid) for pid in (fork_server, *workers)} == {stack(agent.pid)}
-        assert test_fork_server.words(agent.pid, "cmdline")[-len(agent.args) :] == tuple(agent.args)
+        assert process_facts.words(agent.pid, "cmdline")[-len(agent.args) :] == tuple(agent.args)
         assert set(procfs.environment(agent.pid)) == {b"LANG=C.UTF-8", os.fsencode(f"PRIVATE={PRIVATE}"), b""}
         assert pathlib.Path(f"/proc/{agent.pid}/comm").read_text() == "tiercast\n"
         for pid in (fork_server, *workers):
             assert not any(b"PRIVATE" in variable for variable in procfs.environment(pid))
         assert "SigBlk:\t0000000000000000" in pathlib.Path(f"/proc/{fork_server}/status").read_text()
-        opened = [name.partition(":")[0] for name in test_fork_server.descriptors(fork_server).values()]
+        opened = [name.partition(":")[0] for name in process_facts.descriptors(fork_server).values()]
         assert sorted(opened) == [os.devnull] * 3 + ["socket"]
 
         agent.send_signal(signal.SIGTERM)

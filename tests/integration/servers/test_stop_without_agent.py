@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.config import model
 from nodeagent.supervision import orphans
-from tests.integration.servers import test_servershell
+from tests.integration.servers import lone_agent
 
 pytestmark = pytest.mark.integration
 
@@ -22,18 +22,18 @@ def test_programs_stop_with_their_own_signal_and_in_their_order(tmp_path, monkey
 
     roles = {"db": program("db", 0), "shop": program("shop", 0.5, start_after=["db"])}
     structure = {"central": {"c1": tuple(roles)}}
-    document = msgspec.structs.replace(test_servershell.document(), roles=roles, structure=structure)
-    monkeypatch.setattr(test_servershell, "document", lambda: document)
-    server = test_servershell.Server(tmp_path / "c1")
+    document = msgspec.structs.replace(lone_agent.document(), roles=roles, structure=structure)
+    monkeypatch.setattr(lone_agent, "document", lambda: document)
+    server = lone_agent.Server(tmp_path / "c1")
     server.start()
     try:
-        test_servershell.until(lambda: server.status()["level"] == "ready", "the programs run")
+        lone_agent.until(lambda: server.status()["level"] == "ready", "the programs run")
         server.kill()
-        stopped = test_servershell.ask_to_stop(server)
+        stopped = lone_agent.ask_to_stop(server)
         assert stopped.returncode == 0, stopped.stderr
         assert journal.read_text().split() == ["shop", "db"]
         assert not [one for folder in server.layout.nodes.iterdir() for one in orphans.find_processes(folder)]
-        assert "nothing to stop" in test_servershell.ask_to_stop(server).stderr
+        assert "nothing to stop" in lone_agent.ask_to_stop(server).stderr
     finally:
         server.kill()
         for folder in server.layout.nodes.iterdir():
@@ -43,25 +43,25 @@ def test_programs_stop_with_their_own_signal_and_in_their_order(tmp_path, monkey
 def test_a_copy_of_the_directory_leaves_the_originals_programs_alone(tmp_path, monkeypatch):
     roles = {"shop": model.Role(type="process", params={"command": ["sleep", "600"]})}
     structure = {"central": {"c1": ("shop",)}}
-    document = msgspec.structs.replace(test_servershell.document(), roles=roles, structure=structure)
-    monkeypatch.setattr(test_servershell, "document", lambda: document)
-    server, copy = (test_servershell.Server(tmp_path / name) for name in ("c1", "copy"))
+    document = msgspec.structs.replace(lone_agent.document(), roles=roles, structure=structure)
+    monkeypatch.setattr(lone_agent, "document", lambda: document)
+    server, copy = (lone_agent.Server(tmp_path / name) for name in ("c1", "copy"))
 
     def processes(one):
         return {process for folder in one.layout.nodes.iterdir() for process in orphans.find_processes(folder)}
 
     server.start()
     try:
-        test_servershell.until(
+        lone_agent.until(
             lambda: len(processes(server)) == 2 and server.status()["level"] == "ready", "the program runs"
         )
         before = processes(server)
         shutil.rmtree(copy.layout.root)
         shutil.copytree(server.layout.root, copy.layout.root, ignore=shutil.ignore_patterns("*.sock"))
-        assert "nothing to stop" in test_servershell.ask_to_stop(copy).stderr
+        assert "nothing to stop" in lone_agent.ask_to_stop(copy).stderr
         copy.start()
-        test_servershell.until(lambda: len(processes(copy) - before) == 2, "the copy runs its own program")
-        assert test_servershell.ask_to_stop(copy).returncode == 0
+        lone_agent.until(lambda: len(processes(copy) - before) == 2, "the copy runs its own program")
+        assert lone_agent.ask_to_stop(copy).returncode == 0
         assert (processes(server), processes(copy)) == (before, set())
     finally:
         for one in (server, copy):

@@ -1,10 +1,9 @@
 """The pages of keys in Chromium, with a real coordinator."""
 
-import base64
-
 import pytest
 from playwright.async_api import expect
 
+from tests.integration.web.key_pages import HOSTILE, Keys
 from tests.support import browser, mic_world, simulated_chain
 from tiercast.api import base, kv, people
 
@@ -13,7 +12,6 @@ pytestmark = [
     pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
     pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
 ]
-HOSTILE = "<img src=x onerror=alert(1)>"
 RANDOM_EDITS = """async () => {
   const { changedLines, splitLines, withLineEndingsOf } = await import("/pages/line_diff.js");
   const pick = (parts) => parts[Math.floor(Math.random() * parts.length)];
@@ -29,38 +27,6 @@ RANDOM_EDITS = """async () => {
       || normal(withLineEndingsOf(old, edited)) !== edited;
   });
 }"""
-
-
-class Keys:
-    """A logged-in browser, and a program that uses the same keys."""
-
-    def __init__(self, chain, person, token):
-        self.chain, self.person, self.page, self.token = chain, person, person.page, token
-
-    async def call(self, verb, request):
-        code, response = await self.chain.world.ask(self.chain.mic, verb, request, token=self.token)
-        assert code == "", response
-        return response
-
-    async def put(self, key, value, **options):
-        return (await self.call(base.Verb.KV_PUT, kv.Put(key=key, value=value, **options)))["revision"]
-
-    async def put_binary(self, key):
-        return await self.put(base64.b64encode(key.encode()).decode(), "/wA=", encoding="base64")
-
-    async def get(self, key):
-        return next(iter((await self.call(base.Verb.KV_GET, kv.Range(key=key)))["items"]), None)
-
-    async def click(self, name):
-        await self.page.get_by_role("button", name=name, exact=True).last.click()
-
-    async def edit(self, key, old, new):
-        await self.person.go(f"key/{key}?edit")
-        field = self.page.get_by_role("textbox", name="Value")
-        await field.fill((await field.input_value()).replace(old, new))
-
-    async def expect(self, text):
-        await expect(self.page.get_by_role("main")).to_contain_text(text)
 
 
 @pytest.fixture(scope="module")

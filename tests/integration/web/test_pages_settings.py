@@ -6,7 +6,7 @@ import pytest
 from playwright.async_api import expect
 
 from coordinator.mic.kv import delivery, publishing
-from tests.integration.web.test_pages_keys import HOSTILE, Keys
+from tests.integration.web.key_pages import HOSTILE, Keys
 from tests.support import browser, simulated_chain
 from tiercast.api import base, kv, people, readers
 

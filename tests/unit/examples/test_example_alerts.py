@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from tests.support import prometheus_server
-from tests.tidy import test_commands_are_written as commands
+from tests.support import command_tree, prometheus_server
 from tests.tidy import tree
 
 RULES = tree.ROOT / "examples" / "prometheus_alerts.yaml"
@@ -155,6 +154,8 @@ def test_promtool_can_read_what_the_dashboard_asks_for(tmp_path: pathlib.Path) -
 
 
 def test_every_alert_names_a_command_that_exists() -> None:
-    known = dict(commands.commands())
-    wrong = {alert: commands.wrong_with(case.command.removeprefix("tiercast "), known) for alert, case in CASES.items()}
+    known = dict(command_tree.commands())
+    wrong = {
+        alert: command_tree.wrong_with(case.command.removeprefix("tiercast "), known) for alert, case in CASES.items()
+    }
     assert {alert: reported for alert, reported in wrong.items() if reported} == {}

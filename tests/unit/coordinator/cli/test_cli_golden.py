@@ -15,6 +15,7 @@ import pytest
 from coordinator import names
 from coordinator.api.http import event_stream
 from tests.support import fake_mic, fake_mic_views, terminal
+from tests.unit.coordinator.cli.valid_document import VALID
 from tiercast import errors
 from tiercast.api import base, views
 from tiercast.connection import api_client
@@ -23,22 +24,6 @@ GOLDEN = pathlib.Path(__file__).parent / "golden"
 REWRITE = bool(os.environ.get("TIERCAST_REWRITE_GOLDEN"))
 Verb = base.Verb
 
-VALID = """\
-schema: tiercast/1  # ours
-general: {master_domain: acme}
-domains: {acme: {fqdn: acme.example}}
-sites:
-  central: {type: master, domains: [acme]}
-servers:
-  c1: {interfaces: {lan: 10.1.0.11}}
-roles:
-  mic1: {type: mic}
-  dc1: {type: dc}
-  ws1: {type: ws}
-structure:
-  central:
-    c1: [mic1, dc1, ws1]
-"""
 INVALID = VALID.replace("c1: [mic1, dc1, ws1]", "c1: [mic1, dc1, ws2]")
 
 

@@ -16,7 +16,7 @@ from coordinator import names
 from coordinator.cli import until
 from coordinator.config.changes import removal_guard
 from tests.support import fake_mic, fake_mic_holds, terminal
-from tests.unit.coordinator.cli import test_cli_golden
+from tests.unit.coordinator.cli import valid_document
 from tiercast import errors
 from tiercast.api import base
 from tiercast.api import holds as apitypes_holds
@@ -136,7 +136,7 @@ CASES: dict[str, tuple[list[str], str, Callable[[terminal.Terminal], None]]] = {
 def cli(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.Terminal:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "100")
-    pathlib.Path("system.yaml").write_text(test_cli_golden.VALID)
+    pathlib.Path("system.yaml").write_text(valid_document.VALID)
     return terminal.Terminal(tmp_path)
 
 

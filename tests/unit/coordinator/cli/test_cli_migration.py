@@ -9,8 +9,7 @@ import pytest
 from coordinator import names
 from coordinator.config import model
 from coordinator.config.migration import mic
-from tests.support import fake_mic, fake_mic_migration, terminal
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tests.support import document_changes, fake_mic, fake_mic_migration, terminal
 from tiercast.api import base
 
 Verb = base.Verb
@@ -169,13 +168,17 @@ def test_the_waiting_command_uses_the_new_admin_endpoint_and_saves_its_address(
 
 def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     """With what is supposed; a change that no steps make keeps its refusal alone."""
-    old = dynamic_rules.base()
+    old = document_changes.base()
     documents = {
         "old": old,
-        "new": dynamic_rules.base(
-            dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.move("mic1", "central.c1", "central.c2"))
+        "new": document_changes.base(
+            document_changes.both(
+                document_changes.other_address, document_changes.move("mic1", "central.c1", "central.c2")
+            )
         ),
-        "never": dynamic_rules.base(dynamic_rules.both(dynamic_rules.other_address, dynamic_rules.other_master_domain)),
+        "never": document_changes.base(
+            document_changes.both(document_changes.other_address, document_changes.other_master_domain)
+        ),
     }
     for name, document in documents.items():
         pathlib.Path(f"{name}.json").write_bytes(model.canonical(document))

@@ -13,11 +13,8 @@ from coordinator.config.migration import kinds, steps
 from coordinator.config.rules import versions
 from coordinator.propagation.failover import naming
 from tests.support import source_documents
+from tests.support.standby_documents import GROUP
 
-GROUP = """
-templates: {pg: {group: db, params: {standby: [postgres, "{active}"], synced: ["true"]}}}
-site_templates: {branch: {roles: {pg2: {like: pg}}, structure: {a: [ic, shop1, pg2]}}}
-"""
 SHOP_ALONE = "templates: {shop: {params: {command: [shop]}}}"
 ONLY_SECOND = "site_templates: {branch: {roles: {pg: null}, structure: {b: [shop2]}}}"
 ONE_SITE = "sites: {b002: null}"

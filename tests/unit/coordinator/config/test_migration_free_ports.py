@@ -10,37 +10,37 @@ from coordinator.config.migration import free_ports, steps
 from coordinator.host import role_types
 from coordinator.propagation.protocol import port_messages
 from nodeagent.servershell.checks import port_check
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
-from tests.unit.coordinator.config import test_migration_steps as migration_steps
+from tests.support import document_changes
+from tests.unit.coordinator.config import observed_state
 from tiercast.common import endpoints
 
 N2 = names.ServerName("n2")
 PLACE = endpoints.Endpoint("10.2.0.12", 7402)
-TO_N2 = dynamic_rules.move("icn1", "north.n1", "north.n2")
+TO_N2 = document_changes.move("icn1", "north.n1", "north.n2")
 
 
 def test_an_ic_waits_for_its_port_on_the_new_server_and_goes_on_when_that_is_free() -> None:
-    before, goal = dynamic_rules.base(), dynamic_rules.base(TO_N2)
+    before, goal = document_changes.base(), document_changes.base(TO_N2)
     held = {free_ports.listen_error_fact_key(N2, PLACE): "nginx (pid 812) listens there"}
-    waiting = steps.next_step(before, goal, migration_steps.seen(before, facts=held))
+    waiting = steps.next_step(before, goal, observed_state.seen(before, facts=held))
     assert isinstance(waiting, steps.Wait)
     reported = [(gate.text, gate.closed) for gate in waiting.gates]
     assert reported == [("n2 can listen on 10.2.0.12:7402", "nginx (pid 812) listens there")]
-    first, second = steps.plan_migration(before, goal, migration_steps.seen(before, facts=held)).steps
+    first, second = steps.plan_migration(before, goal, observed_state.seen(before, facts=held)).steps
     assert [gate.text for gate in first.gates] == ["n2 can listen on 10.2.0.12:7402"]
     assert "n2 can listen on 10.2.0.12:7402" not in [gate.text for gate in second.gates], "its own ic does"
-    assert isinstance(steps.next_step(before, goal, migration_steps.seen(before)), steps.Step)
+    assert isinstance(steps.next_step(before, goal, observed_state.seen(before)), steps.Step)
 
 
 def test_only_ports_that_no_role_has_there_are_checked() -> None:
     catalogue = role_types.load()
-    before = expansion.expand(dynamic_rules.base())
-    moved = free_ports.needed_ports(before, expansion.expand(dynamic_rules.base(TO_N2)), catalogue)
+    before = expansion.expand(document_changes.base())
+    moved = free_ports.needed_ports(before, expansion.expand(document_changes.base(TO_N2)), catalogue)
     assert moved == {N2: {PLACE}}
-    address = expansion.expand(dynamic_rules.base(dynamic_rules.other_address))
+    address = expansion.expand(document_changes.base(document_changes.other_address))
     assert free_ports.needed_ports(before, address, catalogue) == {}
     replaced = expansion.expand(
-        dynamic_rules.base(
+        document_changes.base(
             lambda plain: (
                 plain["roles"].update(g2=plain["roles"].pop("g1")),
                 plain["structure"]["north"].update(n2=["g2"]),

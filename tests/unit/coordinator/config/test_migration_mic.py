@@ -7,17 +7,16 @@ import pytest
 from coordinator import names
 from coordinator.config import model, validation
 from coordinator.config.migration import kinds, mic, steps
-from tests.support import builders
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
-from tests.unit.coordinator.config import test_migration_steps as migration_steps
+from tests.support import builders, document_changes
+from tests.unit.coordinator.config import observed_state
 
 C1 = names.ServerName("c1")
 
 
 def other_master(plain: Any) -> None:
     """The master site is north, with everything that only a master site has."""
-    dynamic_rules.other_master(plain)
-    dynamic_rules.move("dc1", "central.c1", "north.n1")(plain)
+    document_changes.other_master(plain)
+    document_changes.move("dc1", "central.c1", "north.n1")(plain)
     plain["roles"]["ws1"].setdefault("params", {})["admin"] = True
     sites = plain["sites"]
     sites["central"]["domains"], sites["north"]["domains"] = (
@@ -27,21 +26,21 @@ def other_master(plain: Any) -> None:
 
 
 CHANGES = {
-    "another server": dynamic_rules.move("mic1", "central.c1", "central.c2"),
-    "three members": dynamic_rules.another_mic,
+    "another server": document_changes.move("mic1", "central.c1", "central.c2"),
+    "three members": document_changes.another_mic,
     "another site": other_master,
-    "another server and an address": dynamic_rules.both(
-        dynamic_rules.move("mic1", "central.c1", "central.c2"), dynamic_rules.other_address
+    "another server and an address": document_changes.both(
+        document_changes.move("mic1", "central.c1", "central.c2"), document_changes.other_address
     ),
-    "another server and a site's name": dynamic_rules.both(
-        dynamic_rules.move("mic1", "central.c1", "central.c2"), dynamic_rules.renamed_site
+    "another server and a site's name": document_changes.both(
+        document_changes.move("mic1", "central.c1", "central.c2"), document_changes.renamed_site
     ),
 }
 
 
 def seen(*documents: model.Document, members: str = "c1=10.1.0.11") -> kinds.ObservedState:
     servers = frozenset(names.ServerName(one.partition("=")[0]) for one in members.split(","))
-    return migration_steps.seen(*documents, members=servers, facts={mic.FACT: members})
+    return observed_state.seen(*documents, members=servers, facts={mic.FACT: members})
 
 
 def plan_migration(active: model.Document, goal: model.Document, members: str = "c1=10.1.0.11") -> steps.MigrationPlan:
@@ -49,10 +48,10 @@ def plan_migration(active: model.Document, goal: model.Document, members: str = 
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_the_store_is_copied_before_a_document_places_mic_anywhere_else(change: dynamic_rules.Change) -> None:
-    goal = dynamic_rules.base(change)
+def test_the_store_is_copied_before_a_document_places_mic_anywhere_else(change: document_changes.Change) -> None:
+    goal = document_changes.base(change)
     assert [item for item in validation.validate(goal, builders.CATALOGUE) if item.severity == "error"] == []
-    made = plan_migration(dynamic_rules.base(), goal)
+    made = plan_migration(document_changes.base(), goal)
     assert not made.refusals, made.refusals
     assert made.steps[-1].document == goal
     copied = next(index for index, step in enumerate(made.steps) if step.action is not None)
@@ -66,8 +65,8 @@ def test_no_step_only_sorts_the_roles_of_a_server(first: str) -> None:
     def sorted_so(plain: Any) -> None:
         plain["structure"]["central"]["c1"].sort(key=lambda role: role != first)
 
-    active = dynamic_rules.base(sorted_so)
-    made = plan_migration(active, dynamic_rules.base(dynamic_rules.both(sorted_so, CHANGES["another server"])))
+    active = document_changes.base(sorted_so)
+    made = plan_migration(active, document_changes.base(document_changes.both(sorted_so, CHANGES["another server"])))
     assert [bool(step.action) for step in made.steps] == [True, False]
 
 
@@ -78,23 +77,23 @@ def common_places(document: model.Document) -> list[Any]:
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: dynamic_rules.Change) -> None:
-    goal = dynamic_rules.base(change)
-    for step in plan_migration(dynamic_rules.base(), goal).steps[:-1]:
+def test_a_move_of_mic_goes_on_from_each_of_its_documents_and_back(change: document_changes.Change) -> None:
+    goal = document_changes.base(change)
+    for step in plan_migration(document_changes.base(), goal).steps[:-1]:
         rest = plan_migration(step.document, goal)
         assert not rest.refusals, rest.refusals
         assert rest.steps[-1].document == goal
     members = mic.format_members(mic.member_addresses(steps.expansion.expand(goal)))
-    back = plan_migration(goal, dynamic_rules.base(), members)
+    back = plan_migration(goal, document_changes.base(), members)
     assert not back.refusals, back.refusals
-    assert back.steps[-1].document == dynamic_rules.base()
+    assert back.steps[-1].document == document_changes.base()
 
 
 def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
-    active = dynamic_rules.base(dynamic_rules.another_mic)
-    goal = dynamic_rules.base(
-        dynamic_rules.both(
-            dynamic_rules.another_mic,
+    active = document_changes.base(document_changes.another_mic)
+    goal = document_changes.base(
+        document_changes.both(
+            document_changes.another_mic,
             lambda plain: plain["servers"]["c2"]["interfaces"].update(lan="10.1.0.99"),
         )
     )
@@ -109,12 +108,12 @@ def test_members_get_their_new_addresses_before_the_old_ones_go() -> None:
 
 
 def test_no_override_leaves_mic_without_the_store() -> None:
-    override = {"author": "ada", "reason": "in a hurry", "expires": dynamic_rules.TODAY.isoformat()}
+    override = {"author": "ada", "reason": "in a hurry", "expires": document_changes.TODAY.isoformat()}
 
     def overridden(plain: Any) -> None:
-        dynamic_rules.move("mic1", "central.c1", "central.c2")(plain)
+        document_changes.move("mic1", "central.c1", "central.c2")(plain)
         plain["overrides"] = {"D1": override, "D2": override}
 
-    made = dynamic_rules.plan(overridden, members=frozenset({C1}))
+    made = document_changes.plan(overridden, members=frozenset({C1}))
     assert [refusal.rule for refusal in made.refusals] == ["D1"]
     assert "an override does not allow this" in made.refusals[0].message

@@ -10,14 +10,14 @@ from coordinator.config import expansion, model, topology, validation
 from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, offline, steps
 from coordinator.host import role_types
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tests.support import document_changes
 
 CATALOGUE = role_types.load()
 SLEEPS = ["sleep", "9"]
 Change = Callable[[Any], object]
 
 
-def system(change: Change = dynamic_rules.nothing) -> model.Document:
+def system(change: Change = document_changes.nothing) -> model.Document:
     """`app` refers to `db` on n2, which has its standby on n3, and starts after `early`."""
 
     def wider(plain: Any) -> None:
@@ -34,11 +34,11 @@ def system(change: Change = dynamic_rules.nothing) -> model.Document:
         plain["structure"]["central"]["c2"] = ["app", "early"]
         change(plain)
 
-    return dynamic_rules.base(wider)
+    return document_changes.base(wider)
 
 
 def plan_migration(goal: model.Document) -> steps.MigrationPlan:
-    return offline.plan_migration(system(), goal, CATALOGUE, dynamic_rules.TODAY)
+    return offline.plan_migration(system(), goal, CATALOGUE, document_changes.TODAY)
 
 
 def other_address(plain: Any) -> None:
@@ -99,9 +99,9 @@ def test_the_master_site_moves_and_comes_back(change: Change) -> None:
         plain["roles"]["ws2"] = {"type": "ws", "order": 2, "params": {"admin": True}}
         plain["structure"]["central"]["c2"].append("ws2")
 
-    before, goal = system(add_admin_endpoint), system(dynamic_rules.both(add_admin_endpoint, change))
+    before, goal = system(add_admin_endpoint), system(document_changes.both(add_admin_endpoint, change))
     for old, new in ((before, goal), (goal, before)):
-        found = offline.plan_migration(old, new, CATALOGUE, dynamic_rules.TODAY)
+        found = offline.plan_migration(old, new, CATALOGUE, document_changes.TODAY)
         assert not found.refusals, found.refusals
 
 
@@ -118,13 +118,13 @@ def renamed(address: str) -> Change:
 
 def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() -> None:
     before, goal = system(), system(renamed("10.2.0.12"))
-    found = offline.plan_migration(before, goal, CATALOGUE, dynamic_rules.TODAY)
+    found = offline.plan_migration(before, goal, CATALOGUE, document_changes.TODAY)
     made = transition.plan((transition.DocumentInUse(None, before),), goal, CATALOGUE)
     (refusal,) = steps.permanent_obstacles(found, made.refusals)
     assert refusal.steps == ("give n8 an address that no server has, and apply", "then apply this document")
     between = system(renamed("10.2.0.88"))
     for old, new in ((before, between), (between, goal)):
-        assert not offline.plan_migration(old, new, CATALOGUE, dynamic_rules.TODAY).refusals
+        assert not offline.plan_migration(old, new, CATALOGUE, document_changes.TODAY).refusals
 
 
 def test_removing_the_only_reachable_admin_endpoint_suggests_an_alternative_to_steps() -> None:
@@ -136,7 +136,7 @@ def test_removing_the_only_reachable_admin_endpoint_suggests_an_alternative_to_s
 
     before, goal = (
         system(add_admin_endpoint),
-        system(dynamic_rules.both(add_admin_endpoint, to_central("n2"))),
+        system(document_changes.both(add_admin_endpoint, to_central("n2"))),
     )
     live = (transition.DocumentInUse(names.Version(1, 9), before),)
     away = frozenset({names.ServerName("c2")})

@@ -10,37 +10,15 @@ from coordinator.config import expansion, model, standby, topology, validation
 from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, stateful, steps
 from coordinator.host import role_types
-from tests.support import builders
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
+from tests.support import builders, document_changes
+from tests.support.standby_documents import PARAMS, document
 
 N1, N2 = names.ServerName("n1"), names.ServerName("n2")
-PARAMS: dict[str, Any] = {
-    "command": ["redis-server"],
-    "standby": ["redis-server", "--replicaof", "{active}", "6379"],
-    "synced": ["true"],
-    "promote": ["true"],
-}
-
-
-def document(on: str, *, servers: tuple[str, ...] = ("n1", "n2"), **params: Any) -> model.Document:
-    """With redis1 on this server."""
-    plain = builders.written(builders.document())
-    plain["servers"]["n2"] = {"interfaces": {"lan": "10.2.0.12"}}
-    plain["roles"] |= {
-        "redis1": {"type": "process", "params": {**PARAMS, **params}},
-        "icn2": {"type": "ic", "order": 2},
-        "app1": {"type": "process", "params": {"command": ["app", "{address:redis1}"]}},
-    }
-    placed: dict[str, list[str]] = {"n1": ["icn1", "web1"], "n2": ["icn2"]}
-    placed[on].append("redis1")
-    plain["structure"]["central"]["c1"].append("app1")
-    plain["structure"]["north"] = {name: placed[name] for name in servers}
-    return builders.document(**plain)
 
 
 def seen(*documents: model.Document, facts: dict[str, str] | None = None) -> kinds.ObservedState:
     live = [transition.DocumentInUse(names.Version(1, 9 - n), one, frozenset()) for n, one in enumerate(documents)]
-    return kinds.ObservedState(role_types.load(), tuple(live), today=dynamic_rules.TODAY, facts=facts or {})
+    return kinds.ObservedState(role_types.load(), tuple(live), today=document_changes.TODAY, facts=facts or {})
 
 
 def places(made: model.Document) -> tuple[str | None, str | None]:
@@ -169,7 +147,7 @@ def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_th
 def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
     before: dict[str, str], after: dict[str, str], named: tuple[str, ...]
 ) -> None:
-    plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=dynamic_rules.TODAY)
+    plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=document_changes.TODAY)
     warnings = [one.message for one in plan.warnings if one.rule == "D15"]
     assert len(warnings) == bool(named)
     assert all(name in warnings[0] for name in named)
@@ -215,7 +193,7 @@ def test_without_a_standby_the_refusal_names_the_parameters_that_it_lacks() -> N
         )
     ]
     target = document("n2", standby=None, synced=None, promote=None, stateful=True)
-    (refusal,) = transition.plan(live, target, role_types.load(), today=dynamic_rules.TODAY).refusals
+    (refusal,) = transition.plan(live, target, role_types.load(), today=document_changes.TODAY).refusals
     assert refusal.rule == "D4"
     assert "`standby`, `synced` and `promote`" in refusal.steps[0]
 

@@ -6,42 +6,29 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.config import model
-from coordinator.config.changes import transition
-from coordinator.config.migration import admin_endpoints, kinds, mic, steps
+from coordinator.config.migration import admin_endpoints, mic, steps
 from coordinator.config.rules import change_rules
-from tests.support import builders
-from tests.unit.coordinator.config import test_config_dynamic_rules as dynamic_rules
-
-N1, N2 = (names.ServerName(name) for name in ("n1", "n2"))
-EVERYONE = frozenset({dynamic_rules.C1, dynamic_rules.C2, N1, N2})
+from tests.support import builders, document_changes
+from tests.unit.coordinator.config.observed_state import N1, seen
 
 
-def seen(
-    *documents: model.Document, holders: frozenset[names.ServerName] = EVERYONE, **rest: Any
-) -> kinds.ObservedState:
-    """The first document is active; the others are still held."""
-    active, *older = documents
-    live = [transition.DocumentInUse(names.Version(1, 9), active, frozenset())]
-    live += [transition.DocumentInUse(names.Version(1, 8), document, holders) for document in older]
-    return kinds.ObservedState(builders.CATALOGUE, tuple(live), today=dynamic_rules.TODAY, **rest)
-
-
-def plan_migration(change: dynamic_rules.Change, **rest: Any) -> steps.MigrationPlan:
-    return steps.plan_migration(dynamic_rules.base(), dynamic_rules.base(change), seen(dynamic_rules.base(), **rest))
+def plan_migration(change: document_changes.Change, **rest: Any) -> steps.MigrationPlan:
+    return steps.plan_migration(
+        document_changes.base(), document_changes.base(change), seen(document_changes.base(), **rest)
+    )
 
 
 CHANGES = {
-    "address": dynamic_rules.other_address,
-    "interface of control": dynamic_rules.other_control,
-    "ic": dynamic_rules.move("icn1", "north.n1", "north.n2"),
-    "dc": dynamic_rules.move("dc1", "central.c1", "central.c2"),
-    "site name": dynamic_rules.renamed_site,
-    "server to another site": dynamic_rules.server_to_other_site,
-    "several": dynamic_rules.both(
-        dynamic_rules.other_address,
-        dynamic_rules.move("icn1", "north.n1", "north.n2"),
-        dynamic_rules.renamed_site,
+    "address": document_changes.other_address,
+    "interface of control": document_changes.other_control,
+    "ic": document_changes.move("icn1", "north.n1", "north.n2"),
+    "dc": document_changes.move("dc1", "central.c1", "central.c2"),
+    "site name": document_changes.renamed_site,
+    "server to another site": document_changes.server_to_other_site,
+    "several": document_changes.both(
+        document_changes.other_address,
+        document_changes.move("icn1", "north.n1", "north.n2"),
+        document_changes.renamed_site,
     ),
 }
 
@@ -52,17 +39,17 @@ def other_port(plain: Any) -> None:
 
 def off_the_master_site(plain: Any) -> None:
     plain["roles"]["ws1"]["params"] = {"admin": True}
-    dynamic_rules.move("ws1", "central.c1", "north.n2")(plain)
+    document_changes.move("ws1", "central.c1", "north.n2")(plain)
 
 
 def under_another_name(plain: Any) -> None:
     plain["roles"]["web"] = plain["roles"].pop("ws1")
-    dynamic_rules.move("ws1", "central.c1", "central.c2")(plain)
+    document_changes.move("ws1", "central.c1", "central.c2")(plain)
     plain["structure"]["central"]["c2"] = ["web"]
 
 
 ADMIN_ENDPOINTS = {
-    "way in": (dynamic_rules.move("ws1", "central.c1", "central.c2"), "10.1.0.12:8443"),
+    "way in": (document_changes.move("ws1", "central.c1", "central.c2"), "10.1.0.12:8443"),
     "port of the way in": (other_port, "10.1.0.11:9443"),
     "way in on another site": (off_the_master_site, "10.2.0.12:8443"),
     "way in under another name": (under_another_name, "10.1.0.12:8443"),
@@ -74,18 +61,18 @@ ALL = CHANGES | {name: change for name, (change, _) in ADMIN_ENDPOINTS.items()}
 
 
 @pytest.mark.parametrize("change", ALL.values(), ids=ALL)
-def test_a_rejected_change_has_a_migration_plan(change: dynamic_rules.Change) -> None:
+def test_a_rejected_change_has_a_migration_plan(change: document_changes.Change) -> None:
     made = plan_migration(change)
     assert not made.refusals, made.refusals
-    assert all(change_rules.IN_STEPS[0] in refusal.steps for refusal in dynamic_rules.plan(change).refusals)
+    assert all(change_rules.IN_STEPS[0] in refusal.steps for refusal in document_changes.plan(change).refusals)
     assert len(made.steps) == 2
-    assert made.steps[-1].document == dynamic_rules.base(change)
+    assert made.steps[-1].document == document_changes.base(change)
 
 
 @pytest.mark.parametrize("change", ALL.values(), ids=ALL)
-def test_a_migration_that_goes_on_from_any_prefix_ends_at_the_goal(change: dynamic_rules.Change) -> None:
+def test_a_migration_that_goes_on_from_any_prefix_ends_at_the_goal(change: document_changes.Change) -> None:
     """Each document on the way is all that is remembered."""
-    goal = dynamic_rules.base(change)
+    goal = document_changes.base(change)
     for step in plan_migration(change).steps:
         rest = steps.plan_migration(step.document, goal, seen(step.document))
         assert not rest.refusals, rest.refusals
@@ -94,21 +81,23 @@ def test_a_migration_that_goes_on_from_any_prefix_ends_at_the_goal(change: dynam
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 def test_the_second_step_waits_for_who_holds_the_document_before_the_first(
-    change: dynamic_rules.Change,
+    change: document_changes.Change,
 ) -> None:
-    goal, first = dynamic_rules.base(change), plan_migration(change).steps[0].document
-    waiting = steps.next_step(first, goal, seen(first, dynamic_rules.base(), holders=frozenset({N1, dynamic_rules.C1})))
+    goal, first = document_changes.base(change), plan_migration(change).steps[0].document
+    waiting = steps.next_step(
+        first, goal, seen(first, document_changes.base(), holders=frozenset({N1, document_changes.C1}))
+    )
     assert isinstance(waiting, steps.Wait)
     assert N1 in {server for gate in waiting.gates for server in gate.servers}
     assert isinstance(steps.next_step(first, goal, seen(first)), steps.Step)
 
 
 @pytest.mark.parametrize("change", ALL.values(), ids=ALL)
-def test_a_migration_can_go_back_from_its_first_step(change: dynamic_rules.Change) -> None:
+def test_a_migration_can_go_back_from_its_first_step(change: document_changes.Change) -> None:
     first = plan_migration(change).steps[0].document
-    back = steps.plan_migration(first, dynamic_rules.base(), seen(first, dynamic_rules.base()))
+    back = steps.plan_migration(first, document_changes.base(), seen(first, document_changes.base()))
     assert not back.refusals
-    assert back.steps[-1].document == dynamic_rules.base()
+    assert back.steps[-1].document == document_changes.base()
 
 
 def test_many_servers_change_their_addresses_a_few_at_a_time() -> None:
@@ -135,29 +124,29 @@ def test_many_servers_change_their_addresses_a_few_at_a_time() -> None:
 
 def test_an_old_address_stays_while_a_member_of_the_store_has_no_other() -> None:
     def three(plain: Any) -> None:
-        dynamic_rules.another_mic(plain)
+        document_changes.another_mic(plain)
 
     def moved(plain: Any) -> None:
         three(plain)
         plain["servers"]["c2"]["interfaces"]["lan"] = "10.1.0.99"
 
-    before, goal = dynamic_rules.base(three), dynamic_rules.base(moved)
+    before, goal = document_changes.base(three), document_changes.base(moved)
     members = {name: before.servers[names.ServerName(name)].interfaces["lan"] for name in ("c1", "c2", "c3")}
     facts = {mic.FACT: mic.format_members({names.ServerName(name): at for name, at in members.items()})}
     there = frozenset(names.ServerName(name) for name in members)
     made = steps.plan_migration(before, goal, seen(before, facts=facts, members=there))
     assert not made.refusals, made.refusals
     assert [step.action and step.action.name for step in made.steps] == [None, mic.ACTION, None]
-    assert made.steps[1].document.servers[dynamic_rules.C2].former == {"lan": ("10.1.0.12",)}
+    assert made.steps[1].document.servers[document_changes.C2].former == {"lan": ("10.1.0.12",)}
     assert made.steps[-1].document == goal
 
 
 @pytest.mark.parametrize(("change", "place"), ADMIN_ENDPOINTS.values(), ids=ADMIN_ENDPOINTS)
 def test_the_old_admin_endpoint_stays_until_an_administrator_has_used_the_new_one(
-    change: dynamic_rules.Change, place: str
+    change: document_changes.Change, place: str
 ) -> None:
-    goal, first = dynamic_rules.base(change), plan_migration(change).steps[0].document
-    older = seen(first, dynamic_rules.base(), holders=frozenset({N1}))
+    goal, first = document_changes.base(change), plan_migration(change).steps[0].document
+    older = seen(first, document_changes.base(), holders=frozenset({N1}))
     waiting = steps.next_step(first, goal, older)
     assert isinstance(waiting, steps.Wait)
     assert [gate.asks for gate in waiting.gates] == [(f"https://{place}",)]
@@ -169,8 +158,8 @@ def test_the_old_admin_endpoint_stays_until_an_administrator_has_used_the_new_on
 
 
 def test_an_admin_endpoint_on_a_disconnected_server_waits_for_that_server() -> None:
-    made = plan_migration(ADMIN_ENDPOINTS["way in"][0], absent=frozenset({dynamic_rules.C2}))
-    assert dynamic_rules.C2 in {server for gate in made.steps[1].gates for server in gate.servers}
+    made = plan_migration(ADMIN_ENDPOINTS["way in"][0], absent=frozenset({document_changes.C2}))
+    assert document_changes.C2 in {server for gate in made.steps[1].gates for server in gate.servers}
 
 
 def test_a_document_without_an_admin_endpoint_has_no_steps() -> None:

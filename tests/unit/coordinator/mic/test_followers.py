@@ -11,7 +11,7 @@ from coordinator.mic.programs import followers
 from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity, objects, orders
 from nodeagent.supervision import active_state
-from tests.unit.coordinator.config import test_migration_stateful as migration_stateful
+from tests.support import standby_documents
 
 
 @pytest.mark.anyio
@@ -31,7 +31,7 @@ async def test_a_server_is_notified_of_a_started_holder_until_it_has_stored_the_
         state=types.SimpleNamespace(
             version=types.SimpleNamespace(revision=1),
             prepared=None,
-            expanded=expansion.expand(migration_stateful.document("n1", standby_on="n2")),
+            expanded=expansion.expand(standby_documents.document("n1", standby_on="n2")),
             content=types.SimpleNamespace(admissions={"c1": types.SimpleNamespace(content=admission)}),
         ),
         clock=types.SimpleNamespace(monotonic=lambda: now[0]),

@@ -12,11 +12,11 @@ from coordinator.propagation.protocol import events, messages, server_status
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import running
 from tests.support import branches, mic_world
-from tests.unit.coordinator.mic import test_upgrades
+from tests.unit.coordinator.mic import upgrade_world
 from tiercast.api import base, upgrades
 
 pytestmark = pytest.mark.anyio
-system = test_upgrades.system
+system = upgrade_world.system
 PARENT = names.LinkId(1)
 
 

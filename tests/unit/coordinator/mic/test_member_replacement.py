@@ -4,6 +4,7 @@ import types
 
 import msgspec
 import pytest
+from cryptography.hazmat.primitives import serialization
 
 from coordinator import names
 from coordinator.config import redundancy
@@ -19,7 +20,7 @@ from coordinator.runtime.store import copies, member_details
 from coordinator.store import commands
 from coordinator.trust import authority, join_lines, peers, sealing, signing
 from tests.support import mic_world
-from tests.unit.coordinator.mic import test_mic_joining as joining
+from tests.unit.coordinator.mic import joining_machine
 from tiercast import errors
 from tiercast.api import backlog, base, servers
 
@@ -36,8 +37,8 @@ class Cluster:
         self.world = mic_world.World(document=document)
         self.mic, self.tree = await self.world.open()
         self.ctx = self.mic.ctx
-        self.c2 = (await joining.joined(self.world, self.mic, "c2"))[1].server_id
-        self.old_machine, self.old = await joining.joined(self.world, self.mic, "c3")
+        self.c2 = (await joining_machine.joined(self.world, self.mic, "c2"))[1].server_id
+        self.old_machine, self.old = await joining_machine.joined(self.world, self.mic, "c3")
         self.old_key = join_lines.key_digest(self.old_machine.public)
         self.connect(self.c2)
         return self
@@ -58,7 +59,7 @@ class Cluster:
         code, created = await self.create_token()
         assert not code, created
         assert created["at"] == ["10.1.0.11:7401", "10.1.0.12:7401"]
-        return joining.Machine(created["line"])
+        return joining_machine.Machine(created["line"])
 
     def peer(self, key):
         return peers.PeerIdentity(self.old.server_id, mic_world.CLUSTER, False, key)
@@ -79,7 +80,7 @@ async def test_the_new_machine_gets_the_id_and_the_authority_keys(cluster):
     details = await member_details.describe(
         cluster.ctx, mic_world.Disk(), cluster.peer(join_lines.key_digest(machine.public))
     )
-    form = joining.serialization
+    form = serialization
     key_pem = machine.key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, form.NoEncryption())
     opened = authority.Authority.decode(sealing.decrypt(key_pem, details.authority, grant.server_id))
     assert opened.encode() == cluster.world.authority.encode()
@@ -106,7 +107,7 @@ async def test_the_old_key_is_refused_even_by_a_parent_that_has_only_the_trust_b
 
 
 async def test_a_server_without_a_coordinator_gets_no_details_and_is_not_replaced(cluster):
-    machine, grant = await joining.joined(cluster.world, cluster.mic, "n1")
+    machine, grant = await joining_machine.joined(cluster.world, cluster.mic, "n1")
     peer = peers.PeerIdentity(grant.server_id, mic_world.CLUSTER, False, join_lines.key_digest(machine.public))
     assert isinstance(await member_details.describe(cluster.ctx, mic_world.Disk(), peer), copies.CopyRefused)
     code, problem = await cluster.create_token("n1")

@@ -13,27 +13,11 @@ from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
 from tests.support import granted_teams, two_teams
 from tests.support.two_teams import NIGHT, settings
+from tests.unit.coordinator.mic.referring_chain import NEW_ADDRESS, STAGED, command_of, source
 from tiercast.api import base, migration, stages
 
 pytestmark = pytest.mark.anyio
 NORTH = "10.7.1.1"
-NEW_ADDRESS = {"sites": {"south": {"servers": {"a": "10.7.2.9"}}}}
-STAGED = {"stages": ("site:north", "rest")}
-
-
-def source(database="db", reference="", signs="1", *changes):
-    """Return a chain in which the shop has a database, to which the signs may refer."""
-    command = ["signs", "{var:signs}", *([f"{{address:{reference}}}"] if reference else [])]
-    sections = settings(
-        shop={"templates": {"database": {"type": "process", "params": {"command": ["database"]}}}},
-        signs={"templates": {"signs": {"params": {"command": command}}}},
-    )
-    branch = {"roles": {database: {"like": "database"}}, "structure": {"a": [database, "shop", "signs"]}}
-    return two_teams.source("1", signs, sections, {"site_templates": {"branch": branch}}, *changes)
-
-
-def command_of(document, role="north-signs"):
-    return list(expansion.expand(document).roles[role].running_params["command"])
 
 
 async def delete_source(teams, after=0):

@@ -11,52 +11,15 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.protocol.messages import Level, Outcome
 from tests.support import branches
+from tests.unit.coordinator.mic.chain_health import metric, status_of, waiting_chain
 from tiercast.api import base, views
 
 pytestmark = pytest.mark.anyio
-NIGHT = "22:00-05:00"
-
-
-def planned_branches(count):
-    """Return a change that adds branches whose servers never join."""
-
-    def change(plain):
-        for number in range(count):
-            site = f"p{number:02}"
-            plain["sites"][site] = plain["sites"]["b"]
-            plain["servers"][f"{site}-a"] = {"interfaces": {"lan": f"10.100.{number}.11"}}
-            plain["roles"][f"{site}-ic"] = {**plain["roles"]["icb"], "order": 100 + number}
-            plain["structure"][site] = {f"{site}-a": [f"{site}-ic"]}
-
-    return change
-
-
-async def waiting_chain(planned=1, change=lambda _plain: None):
-    """Return three running branches, at which a release waits for the night, and some that are not installed."""
-
-    def both(plain):
-        planned_branches(planned)(plain)
-        change(plain)
-
-    chain = await branches.Chain().open(branches.document(change=both))
-    await chain.at_utc(11, 0)
-    await chain.change(branches.document("v2", change=both), 10, window=NIGHT)
-    return chain
-
-
-async def status_of(chain, **request):
-    return msgspec.convert((await chain.ask(base.Verb.STATUS, base.Status(**request)))[1], base.StatusView)
 
 
 async def roles_at(chain, site):
     rows = msgspec.convert((await chain.ask(base.Verb.ROLES, views.Roles(site=site)))[1], views.RolesView).roles
     return {row.role: (condition_text.role_state(row), row.health, row.progress) for row in rows}
-
-
-async def metric(chain, name):
-    families = (await chain.ask(base.Verb.METRICS, views.Metrics()))[1]["families"]
-    (family,) = (one for one in families if one["name"] == f"tiercast_{name}")
-    return {tuple(one.get("labels", {}).values()): one["value"] for one in family["samples"]}
 
 
 async def test_a_branch_that_waits_for_its_window_is_healthy_and_ready():

@@ -12,7 +12,7 @@ from coordinator.mic.views import machines
 from coordinator.propagation import operations
 from nodeagent.servershell.monitoring import machine_probe
 from nodeagent.supervision import active_state, orphans
-from tests.unit.coordinator.mic import test_mic_jobs
+from tests.unit.coordinator.mic import job_world
 from tiercast.api import base, machine_facts, views
 from tiercast.common import clock
 
@@ -21,7 +21,7 @@ GIB = 1024**3
 
 @pytest.mark.anyio
 async def test_an_offline_server_keeps_its_last_facts_and_its_disk_warning_under_a_new_leader():
-    system = await test_mic_jobs.System().begin()
+    system = await job_world.System().begin()
     system.connect()
     disks = (machine_facts.Disk("/", 20 * GIB, 10 * GIB), machine_facts.Disk("/srv", 20 * GIB, GIB))
     facts = machine_facts.Facts(system.world.clock.wall() + 90, "Debian", disks=disks)

@@ -11,19 +11,17 @@ import msgspec
 import pytest
 from aiohttp import test_utils, web
 
-from coordinator.config import model, receivers
+from coordinator.config import receivers
 from coordinator.mic.problems import formats, notifying, outbox, posting, register
 from coordinator.mic.state import alert_destinations
-from coordinator.mic.views import last_seen
-from coordinator.propagation.protocol import messages
 from tests.support import branches, mic_world
-from tests.unit.coordinator.mic.test_mic_health import metric, status_of
-from tests.unit.coordinator.mic.test_mic_problems import back_up, listed, quiet_chain, report
+from tests.support.chain_notifications import CAUSE, crash, fail_over, notified_chain, recover, replace_receivers, watch
+from tests.support.chain_problems import listed
+from tests.unit.coordinator.mic.chain_health import metric, status_of
 from tiercast.api import base, holds, people, problems, secrets
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-CAUSE = "crashed 3 times in a row (last time: exited with status 1); its log ends with: no database"
 
 
 class Webhook:
@@ -61,36 +59,6 @@ async def hook():
         webhook.url = str(server.make_url("/"))
         yield webhook
         webhook.released.set()
-
-
-async def notified_chain(planned=1, **listed_receivers):
-    label = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
-    chain = await quiet_chain(planned=planned, change=lambda plain: plain["sites"]["central"].update(labels=label))
-    await watch(chain, 20)
-    return chain
-
-
-async def watch(chain, seconds, tick_s=5):
-    """Let time pass, and wait for the deliveries of each pass."""
-    for _ in range(seconds // tick_s):
-        chain.world.clock.now += tick_s
-        async with anyio.create_task_group() as tasks:
-            await notifying.reconcile(tasks, chain.ctx)
-
-
-def crash(chain, server):
-    role = messages.RoleAck(f"shop{server}", messages.Level.ACCEPTED, messages.Outcome.FAILED, "crash_loop", CAUSE)
-    report(chain, server, outcome=messages.Outcome.FAILED, roles=(role,))
-
-
-def recover(chain, server):
-    report(chain, server, level=messages.Level.READY, outcome=messages.Outcome.OK, roles=())
-
-
-async def fail_over(chain):
-    await last_seen.Watcher(chain.ctx).commit()
-    await chain.fail_over()
-    back_up(chain)
 
 
 async def test_one_crash_with_a_waiting_release_and_97_planned_branches_makes_one_alert_and_one_resolution(
@@ -171,13 +139,6 @@ async def test_maintenance_and_an_outage_neither_report_nor_resolve_a_crash(hook
     await chain.set_line("b", is_up=False)
     await watch(chain, 60)
     assert hook.summary() == [("firing", "role/b1/shopb1"), ("firing", "site_offline/b")]
-
-
-async def replace_receivers(chain, **listed_receivers):
-    label = receivers.label(msgspec.convert(listed_receivers, receivers.Receivers))
-    plain = json.loads(model.canonical(chain.ctx.state.document))
-    plain["sites"]["central"]["labels"] = label
-    assert (await chain.apply(model.decode(json.dumps(plain).encode())))[0] == ""
 
 
 @pytest.mark.parametrize("fails_over", [False, True])

@@ -7,7 +7,6 @@ import pytest
 
 from coordinator.cli.output import problem_text, status_summary
 from coordinator.config import redundancy
-from coordinator.mic.backup import export
 from coordinator.mic.config import reverts
 from coordinator.mic.problems import tracking
 from coordinator.mic.request import program_output
@@ -18,40 +17,18 @@ from nodeagent.servershell import acks
 from nodeagent.servershell.monitoring import status as agent_status
 from tests.security import cluster
 from tests.support import branches, mic_world
-from tests.unit.coordinator.mic.test_mic_health import metric, status_of, waiting_chain
-from tiercast.api import backups, base, group_states, holds, job_messages, machine_facts
+from tests.support.chain_problems import back_up, listed, not_ready, quiet_chain, report
+from tests.unit.coordinator.mic.chain_health import metric, status_of
+from tiercast.api import base, group_states, holds, job_messages, machine_facts
 
 pytestmark = pytest.mark.anyio
 DAY_S, GIB = 86400.0, 1024**3
-
-
-def back_up(chain, age_s=0.0):
-    last = backups.LastBackup(chain.world.clock.wall() - age_s, "ada", chain.ctx.state.version)
-    chain.ctx.component(export.Backups).last = last
-
-
-async def quiet_chain(**options):
-    chain = await waiting_chain(**options)
-    back_up(chain)
-    return chain
-
-
-async def listed(chain, **request):
-    return {one.id: one.severity for one in (await status_of(chain, **request)).problems}
 
 
 def measure(chain, server, **facts):
     wall = chain.world.clock.wall()
     measured = machine_facts.Facts(**{"now": wall} | facts)
     chain.ctx.component(machine_table.MachineFactsTable).record_response(chain.agents[server].id, measured, wall, wall)
-
-
-def report(chain, server, **changes):
-    """Change fields of a server's ack."""
-    ack = chain.ctx.master.convergence.facts[chain.agents[server].id].ack
-    epoch = msgspec.structs.replace(ack.epoch, seq=ack.epoch.seq + 1)
-    chain.tree.say(chain.agents[server].id, msgspec.structs.replace(ack, epoch=epoch, **changes))
-    chain._acks = max(chain._acks, epoch.seq)
 
 
 async def test_a_waiting_release_and_planned_branches_are_no_problem_and_a_crash_is_exactly_one():
@@ -123,12 +100,6 @@ async def test_a_role_that_starts_again_has_not_recovered_yet():
     chain.world.clock.now += 30
     report(chain, "a1", outcome=failing.outcome, roles=failing.roles)
     assert (await status_of(chain)).problems == before
-
-
-def not_ready(chain, server, outage, code="not_ready", health="progressing"):
-    level = messages.Level.APPLIED
-    shop = messages.RoleAck(f"shop{server}", level, messages.Outcome.OK, code, "", health, outage=outage)
-    report(chain, server, level=level, outcome=messages.Outcome.OK, roles=(shop,))
 
 
 async def test_a_planned_start_is_exempt_while_another_replica_serves_or_the_start_is_normal():

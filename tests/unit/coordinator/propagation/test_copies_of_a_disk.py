@@ -8,7 +8,7 @@ from coordinator.hop import claims
 from coordinator.host import machine_record
 from coordinator.propagation.parent import machines, publisher, seniority
 from coordinator.propagation.protocol import events, messages, objects
-from tests.unit.coordinator.propagation import test_propagation_children as children
+from tests.unit.coordinator.propagation import greeted_parent
 
 SERVER = names.ServerId("s1")
 ORIGINAL = messages.Claim("first", "boot 1")
@@ -48,7 +48,7 @@ def greet(parent, claim, now):
     """Return the reasons for which the parent rejects the machine."""
     parent.links += 1
     link, shell = names.LinkId(parent.links), messages.ChildKind.SHELL
-    hello = messages.Hello(1, children.CLUSTER, shell, "", 1, objects.SerialNumbers(), "", b"", None, claim=claim)
+    hello = messages.Hello(1, greeted_parent.CLUSTER, shell, "", 1, objects.SerialNumbers(), "", b"", None, claim=claim)
     parent.publisher.handle(events.ChildConnected(link, SERVER, events.NO_PROOF), now)
     outputs = parent.publisher.handle(events.FrameReceived(link, hello), now)
     frames = [one.frame for one in outputs if isinstance(one, events.Send)]
@@ -56,7 +56,7 @@ def greet(parent, claim, now):
 
 
 def test_a_parent_rejects_a_copy_once_the_original_has_responded():
-    parent = children.Parent()
+    parent = greeted_parent.Parent()
     greet(parent, ORIGINAL, 0.0)
     assert greet(parent, COPY, 1.0) == [publisher.CONTESTED]
     parent.publisher.handle(
@@ -70,7 +70,7 @@ def test_a_parent_rejects_a_copy_once_the_original_has_responded():
 
 
 def test_a_moved_disk_connects_when_the_connection_of_its_dead_machine_has_timed_out():
-    parent = children.Parent()
+    parent = greeted_parent.Parent()
     greet(parent, ORIGINAL, 0.0)
     assert greet(parent, COPY, 1.0) == greet(parent, COPY, 3.0) == [publisher.CONTESTED]
     parent.publisher.handle(events.Tick(), 6.0)

@@ -16,7 +16,7 @@ from coordinator.propagation.failover import (
 )
 from coordinator.propagation.protocol import activity
 from tests.support import source_documents
-from tests.unit.coordinator.config.test_data_sets import GROUP
+from tests.support.standby_documents import GROUP
 
 FIRST, SECOND = standby.Instance("b001-b", "b001-pg"), standby.Instance("b001-a", "b001-pg2")
 WITH_STANDBY, ALONE = (expansion.expand(source_documents.compiled(*one)) for one in ([GROUP], []))

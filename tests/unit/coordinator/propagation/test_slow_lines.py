@@ -7,7 +7,7 @@ import pytest
 from coordinator import names
 from coordinator.propagation.child import freshness
 from coordinator.propagation.protocol import events, messages, objects, packing, wire
-from tests.unit.coordinator.propagation import test_parent_polling, test_propagation_children
+from tests.unit.coordinator.propagation import greeted_parent, polling_child
 from tiercast import errors
 from tiercast.common import limits
 
@@ -20,9 +20,9 @@ def frames(outputs):
 
 
 def metered_parent(kind=IC, max_protocol=messages.PROTOCOL):
-    parent = test_propagation_children.Parent().publisher
+    parent = greeted_parent.Parent().publisher
     parent.metered.intervals_s = {names.ServerName("s1"): 30}
-    cluster = test_propagation_children.CLUSTER
+    cluster = greeted_parent.CLUSTER
     hello = messages.Hello(
         messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, max_protocol
     )
@@ -84,7 +84,7 @@ def test_after_the_setting_is_removed_a_relay_has_the_usual_time_to_respond():
 
 
 def test_a_child_waits_for_a_slow_frame_without_asking_for_it_again():
-    child = test_parent_polling.Child("elsewhere", theirs=0).machine
+    child = polling_child.Child("elsewhere", theirs=0).machine
     sent = []
     for second in range(1, 21):
         child.handle(events.SlowFrameArriving(LINK), float(second))
@@ -116,7 +116,7 @@ def test_an_invalid_packed_frame_is_a_protocol_error(payload):
 
 
 def test_the_server_of_a_metered_relay_waits_longer_before_it_asks_other_sites():
-    child = test_parent_polling.Child("n1", theirs=7)
+    child = polling_child.Child("n1", theirs=7)
     child.machine.freshness.interval_s = 30
     child.passes(freshness.QUIET_S + 30)
     assert list(child.polled_at) == ["n1"]

@@ -14,7 +14,7 @@ from coordinator.mic import service
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from tests.support import conditions, mic_world
-from tests.unit.coordinator.mic.test_mic_admin_endpoints import Verb, apply_by, document
+from tests.support.admin_endpoint_changes import apply_by, document
 from tiercast import errors
 from tiercast.api import base
 
@@ -30,13 +30,13 @@ async def moved() -> tuple[mic_world.World, service.Mic]:
 
 
 async def audited(world: mic_world.World, served: service.Mic) -> list[tuple[str, str, str, str]]:
-    _, answer = await world.ask(served, Verb.AUDIT)
+    _, answer = await world.ask(served, base.Verb.AUDIT)
     return [(one["who"], one["source"], one["verb"], one["outcome"]) for one in answer["entries"]]
 
 
 async def test_a_local_rollback_restores_an_admin_endpoint_and_is_audited() -> None:
     world, served = await moved()
-    assert (await world.ask(served, Verb.ROLLBACK, base.Rollback()))[0] == "refused"
+    assert (await world.ask(served, base.Verb.ROLLBACK, base.Rollback()))[0] == "refused"
     planned = await local_rollback.rollback(served.ctx, base.Rollback(dry_run=True))
     assert served.ctx.state.version.revision == 2
     assert any(one.startswith("D12: ") for one in planned.applied.warnings)

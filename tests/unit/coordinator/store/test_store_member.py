@@ -14,30 +14,10 @@ from coordinator.store.backends import raft
 from coordinator.store.backends.raft import log, machine, member, pending
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import conditions, store_disk, store_writer
+from tests.unit.coordinator.store.running_member import CLUSTER, Running, put
 from tiercast import errors
 
 pytestmark = pytest.mark.anyio
-CLUSTER = names.ClusterId("c1")
-
-
-def put(number: int) -> bytes:
-    return commands.encode(commands.Txn(success=(commands.put(b"/k", b"%d" % number),)))
-
-
-class Running:
-    """A single-member store on a fake disk, and the error that stopped it."""
-
-    def __init__(self, disk: store_disk.FakeFiles) -> None:
-        if not journal.exists(disk):
-            recovery.create_member(disk, journal.Identity(CLUSTER, "m", ("m",)), store_disk.SeededRandom(1))
-        opened = recovery.open_member(disk, CLUSTER, store_disk.SeededRandom(2))
-        self.stops: list[BaseException] = []
-        self.member = member.Member(opened, store_writer.RealClock(), store_disk.SeededRandom(3), self.stops.append)
-
-    async def commit(self, number: int) -> mvcc.Result:
-        proposal = await self.member.propose(put(number))
-        await proposal.accepted
-        return await proposal.result
 
 
 async def test_a_failing_sync_stops_the_member_and_the_outcome_is_unknown() -> None:

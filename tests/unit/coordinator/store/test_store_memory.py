@@ -9,7 +9,7 @@ from coordinator.store import commands, history, image, mvcc
 from coordinator.store.backends.raft import log, member, messages
 from coordinator.store.backends.raft.disk import files, snapshot, transfer
 from tests.support import conditions, store_disk
-from tests.unit.coordinator.store.test_store_member import CLUSTER, Running
+from tests.unit.coordinator.store.running_member import CLUSTER, Running
 from tiercast import errors
 from tiercast.common import limits
 

@@ -8,7 +8,7 @@ import pytest
 from coordinator import role
 from coordinator.config import references
 from nodeagent.basedrole import events
-from tests.unit.nodeagent.basedrole.test_basedrole_lifecycle import HEALTHY, ONE, Node, view, wanted
+from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, view, wanted
 from tiercast.common import limits
 
 FAILED = role.Report(role.Health.FAILED, "crash_loop")

@@ -3,7 +3,7 @@
 from coordinator import role
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events, outage
-from tests.unit.nodeagent.basedrole.test_basedrole_lifecycle import HEALTHY, ONE, Node, configured, wanted
+from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, configured, wanted
 
 NOT_READY = role.Report(role.Health.PROGRESSING, "not_ready")
 STARTED = events.RoleStarted(ONE, patience_s=300)

@@ -7,7 +7,7 @@ from coordinator._former import loader
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks
 from tests.security import cluster
-from tests.unit.nodeagent.main.test_node_follows_active import Stand, alone
+from tests.unit.nodeagent.main.following_worker import Stand, alone
 
 
 @pytest.mark.anyio

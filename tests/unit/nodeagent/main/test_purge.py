@@ -8,7 +8,7 @@ from click import testing
 from coordinator.artifacts import release
 from nodeagent.installer import install
 from nodeagent.main import install_service, purge, service_commands
-from tests.unit.nodeagent.main import test_install_service
+from tests.unit.nodeagent.main import systemd_world
 from tiercast import errors
 
 DATA = ("state/shop/orders.db", "outbox/0a/entries", "logs/shop.log")
@@ -29,7 +29,7 @@ def files(folder):
 @pytest.fixture
 def world(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    made = test_install_service.World(tmp_path)
+    made = systemd_world.World(tmp_path)
     made.prefix, made.link = tmp_path / "opt", tmp_path / "link"
     create(made.layout.root, *DATA, *OWN)
     create(made.prefix, *INSTALLED)

@@ -4,27 +4,13 @@ import types
 
 import pytest
 
-from nodeagent.servershell.local import local_keys, local_writes
-from tests.support import mic_world
+from nodeagent.servershell.local import local_keys
+from tests.unit.nodeagent.servershell.writing_server import EVERYTHING, server
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import settings
 
 pytestmark = pytest.mark.anyio
-EVERYTHING = (b"",)
-
-
-def content(revision):
-    return types.SimpleNamespace(digest=str(revision), version=types.SimpleNamespace(revision=revision))
-
-
-def server(root, newest=2):
-    shell = types.SimpleNamespace(content=content(newest), running=types.SimpleNamespace(content=content(2)))
-    env = types.SimpleNamespace(own=None, clock=mic_world.Clock(), random=mic_world.Random())
-    writes = local_writes.LocalWrites(settings.ServerDirectoryLayout(root), shell, env)
-    writes._outboxes = {b"/kv/sales/a1/": "/kv/sales/{server}/"}
-    writes._reports = {b"/kv/status/a1/": "/kv/status/{server}/"}
-    return writes
 
 
 @pytest.mark.parametrize(

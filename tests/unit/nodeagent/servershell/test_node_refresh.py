@@ -8,7 +8,7 @@ from coordinator import effects, names, program
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
-from tests.unit.nodeagent.servershell import test_workers_rest
+from tests.unit.nodeagent.servershell import running_workers
 
 NOW = effects.ProcessId(8, 2, "boot")
 OLD = messages.AckState(
@@ -19,7 +19,7 @@ NEW = msgspec.structs.replace(OLD, program=program.VERSION)
 
 def upgraded() -> node_set.WorkerSet:
     """Of a ServerShell that has adopted nodes of an older program."""
-    made = test_workers_rest.running()
+    made = running_workers.running()
     for number, one in enumerate(made.nodes.values()):
         one.on_connected(names.LinkId(number + 1), OLD)
     return made
@@ -34,7 +34,7 @@ def played(made: node_set.WorkerSet, ack: messages.AckState = NEW) -> list[str]:
         assert len(stopped) <= 1
         for name in stopped:
             order.append(name)
-            made.handle_event(events.NodeExited(name, effects.Exit(test_workers_rest.RUNS, 0)), 2.0)
+            made.handle_event(events.NodeExited(name, effects.Exit(running_workers.RUNS, 0)), 2.0)
         for one in outputs:
             if isinstance(one, events.SpawnNode):
                 made.handle_event(events.NodeStarted(one.name, NOW), 2.0)

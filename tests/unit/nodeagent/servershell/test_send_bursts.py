@@ -9,7 +9,7 @@ from anyio.streams import buffered
 
 from nodeagent.servershell.local import send_bursts, view_socket
 from tests.support import conditions
-from tests.unit.nodeagent.servershell import test_local_writes
+from tests.unit.nodeagent.servershell import writing_server
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -41,7 +41,7 @@ async def sender(tmp_path_factory, monkeypatch):
     monkeypatch.setattr(send_bursts, "LONGEST_S", 3600)
     monkeypatch.setattr(view_socket, "_uid_of", lambda _connection: OTHER_UID)
     root, granted = tmp_path_factory.mktemp("s"), [b"/kv/sales/"]
-    writes = test_local_writes.server(root)
+    writes = writing_server.server(root)
     writes._outboxes |= {b"/kv/logs/a1/": "/kv/logs/{server}/"}
     keys = types.SimpleNamespace(granted_prefixes=lambda _uid: tuple(granted))
     server = view_socket.LocalViewServer(None, keys, writes)
@@ -99,7 +99,7 @@ async def test_a_withdrawn_permission_ends_a_burst(sender):
 
 
 async def test_other_work_and_a_request_in_several_parts_interrupt_a_burst(sender):
-    written, _is_committed = await sender.writes.write("send", "sales/", b"other", test_local_writes.EVERYTHING)
+    written, _is_committed = await sender.writes.write("send", "sales/", b"other", writing_server.EVERYTHING)
     assert int(written.id[-10:]) == 3
     assert int((await sender.send())["id"][-10:]) == 4
     assert (await sender.writes.backlog()).entries == 4

@@ -7,7 +7,7 @@ from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
-from tests.unit.nodeagent.servershell import test_workers_rest
+from tests.unit.nodeagent.servershell import running_workers
 
 VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
@@ -29,7 +29,7 @@ def roles(workers: node_set.WorkerSet) -> list[str]:
 
 
 def test_a_role_that_is_not_well_is_named_with_those_that_are_not_ready_yet() -> None:
-    workers = test_workers_rest.running()
+    workers = running_workers.running()
     first, second, *_ = roles(workers)
     assert verdict_after_acks(workers).roles == ()
     starting = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
@@ -42,7 +42,7 @@ def test_a_role_that_is_not_well_is_named_with_those_that_are_not_ready_yet() ->
 
 
 def test_changed_files_are_remarked_of_a_server_that_is_ready() -> None:
-    workers = test_workers_rest.running()
+    workers = running_workers.running()
     first = roles(workers)[0]
     drifted = (messages.Level.READY, messages.Outcome.OK, role.DRIFT, "changed: a.conf", "healthy")
     verdict = verdict_after_acks(workers, **{first: drifted})
@@ -56,7 +56,7 @@ def test_changed_files_are_remarked_of_a_server_that_is_ready() -> None:
 @pytest.mark.parametrize("adopted", [True, False])
 def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopted: bool) -> None:
     """It may run the release before; one of this release refuses them for what they are."""
-    workers = test_workers_rest.running()
+    workers = running_workers.running()
     name = next(iter(workers.nodes))
     one = workers.nodes[name]
     one.adopted = adopted
@@ -68,6 +68,6 @@ def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopte
     assert [act.name for act in signalled] == ([name] if adopted else [])
     assert workers.converge(2.1).outputs == ()
     if adopted:
-        spawned = workers.handle_event(events.NodeExited(name, effects.Exit(test_workers_rest.RUNS, 0)), 3.0)
+        spawned = workers.handle_event(events.NodeExited(name, effects.Exit(running_workers.RUNS, 0)), 3.0)
         assert isinstance(spawned[-1], events.SpawnNode)
         assert one.process.state is machine.State.STARTING

@@ -20,10 +20,8 @@ from nodeagent.servershell import acks, core
 from nodeagent.servershell import events as shell_events
 from nodeagent.supervision import machine, spec
 from tests.security import cluster
+from tests.unit.nodeagent.servershell.running_workers import LINK, PROCESS
 from tiercast.common import limits
-
-PROCESS = effects.ProcessId(100, 7, "boot")
-LINK = names.LinkId(1)
 
 
 @pytest.fixture(scope="module")

@@ -13,14 +13,14 @@ from coordinator.support import service_tracker
 from nodeagent.basedrole import events
 from nodeagent.servershell.services import own_services, site_peers
 from nodeagent.supervision import machine
-from tests.unit.nodeagent.basedrole import test_artifact_gate as artifact_gate
+from tests.support import artifact_worker
 from tests.unit.nodeagent.servershell import application_server
 from tiercast import errors
 from tiercast.api import service_messages
 from tiercast.connection import local_socket
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
-OLD, NEW = (msgspec.structs.replace(artifact_gate.OLD, params={"port": port}) for port in (8000, 8001))
+OLD, NEW = (msgspec.structs.replace(artifact_worker.OLD, params={"port": port}) for port in (8000, 8001))
 
 
 def listed_with(ack, then=lambda _worker: None):
@@ -34,9 +34,9 @@ def listed_with(ack, then=lambda _worker: None):
 
 
 def started_worker(health, code):
-    worker = artifact_gate.Worker()
+    worker = artifact_worker.Worker()
     report = events.HealthReported("shop", role.Report(health, code))
-    worker.feed(artifact_gate.configured(1, OLD), events.RoleStarted("shop"), report)
+    worker.feed(artifact_worker.configured(1, OLD), events.RoleStarted("shop"), report)
     return worker
 
 
@@ -48,7 +48,7 @@ HEALTHY_STATES = [("", "ready"), (role.DRIFT, "ready"), (role.STANDBY, "standby"
 def test_a_healthy_program_is_listed_as_it_runs_until_its_new_parameters_are_in_use(code, state, awaits):
     worker = started_worker(role.Health.HEALTHY, code)
     assert listed_with(worker.ack) == (state, 8000)
-    worker.feed(artifact_gate.configured(2, NEW, awaits=awaits))
+    worker.feed(artifact_worker.configured(2, NEW, awaits=awaits))
     assert listed_with(worker.ack) == (state, 8000)
 
 

@@ -9,7 +9,7 @@ from coordinator.propagation.protocol import events, messages
 from nodeagent.basedrole import follower
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
-from tests.unit.nodeagent.servershell.test_servershell_nodes import LINK, PROCESS
+from tests.unit.nodeagent.servershell.running_workers import LINK, PROCESS
 from tiercast.common import limits
 
 

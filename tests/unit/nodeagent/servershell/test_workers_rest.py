@@ -1,28 +1,11 @@
 """A server that is about to leave: its nodes stop, its ServerShell goes on and says so, and it can be taken back."""
 
 from coordinator import effects, names
-from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
-from tests.support import builders
-
-NAME = names.ServerName("n1")
-RUNS = effects.ProcessId(7, 1, "boot")
-
-
-def running() -> node_set.WorkerSet:
-    """All nodes of n1 run."""
-    made = node_set.WorkerSet()
-    made.began = True
-    made.plan(topology.nodes(expansion.expand(builders.document()), NAME))
-    started = made.converge(1.0).outputs
-    assert started
-    for one in started:
-        assert isinstance(one, events.SpawnNode)
-        made.handle_event(events.NodeStarted(one.name, RUNS), 1.0)
-    return made
+from tests.unit.nodeagent.servershell.running_workers import RUNS, running
 
 
 def end(made: node_set.WorkerSet) -> None:
