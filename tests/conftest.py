@@ -31,6 +31,7 @@ pytest.register_assert_rewrite(
     "tests.support.core_roles",
     "tests.support.etcd_accounts",
     "tests.support.etcd_shop",
+    "tests.support.joining_machine",
 )
 
 SUITE_TIMEOUT_S = {

@@ -1,7 +1,7 @@
 """What is left to a server that was expelled: nothing, on none of its links, under none of its words.
 
 Its own link at every tier is in `test_hop_proof`, the store's port in `test_old_roots`, etcd's API in `test_etcd_api`,
-its join line and its name in `test_mic_joining`.
+its join line and its name in `test_join_tokens`.
 """
 
 import msgspec

@@ -4,7 +4,7 @@ import msgspec
 
 from coordinator.mic.backup import export
 from coordinator.propagation.protocol import messages
-from tests.unit.coordinator.mic.chain_health import status_of, waiting_chain
+from tests.unit.coordinator.mic.status.chain_health import status_of, waiting_chain
 from tiercast.api import backups
 
 

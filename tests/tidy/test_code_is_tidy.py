@@ -39,7 +39,8 @@ def test_no_module_has_a_name_that_could_hold_anything() -> None:
     files = tree.python_files(*tree.PRODUCT, "tests")
     vague = {tree.place(path) for path in files if path.stem in VAGUE_NAMES}
     vague |= {tree.place(path.parent) for path in files if path.parent.name in VAGUE_NAMES}
-    vague -= {"tiercast/common"}  # what the client and the server have in common; the import rules limit its content
+    # what the client and the server have in common, and its tests; the import rules limit its content
+    vague -= {"tiercast/common", "tests/unit/tiercast/common"}
     assert not vague
 
 

@@ -11,7 +11,7 @@ from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.protocol.messages import Level, Outcome
 from tests.support import branches
-from tests.unit.coordinator.mic.chain_health import metric, status_of, waiting_chain
+from tests.unit.coordinator.mic.status.chain_health import metric, status_of, waiting_chain
 from tiercast.api import base, views
 
 pytestmark = pytest.mark.anyio

@@ -11,7 +11,7 @@ from tiercast.api import base, kv
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
-MANUAL = pathlib.Path(__file__).parents[4] / "docs/reference/kv.md"
+MANUAL = pathlib.Path(__file__).parents[5] / "docs/reference/kv.md"
 
 
 @pytest.mark.parametrize(

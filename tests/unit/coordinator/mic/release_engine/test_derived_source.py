@@ -7,7 +7,7 @@ from coordinator.config import equivalence
 from coordinator.mic.config import document_source
 from tests.support import two_teams
 from tests.support.two_teams import NIGHT, settings
-from tests.unit.coordinator.mic.referring_chain import NEW_ADDRESS, STAGED, command_of, source
+from tests.unit.coordinator.mic.release_engine.referring_chain import NEW_ADDRESS, STAGED, command_of, source
 from tiercast.api import base, migration
 
 pytestmark = pytest.mark.anyio

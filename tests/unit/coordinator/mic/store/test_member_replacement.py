@@ -19,8 +19,7 @@ from coordinator.runtime import authority_keys
 from coordinator.runtime.store import copies, member_details
 from coordinator.store import commands
 from coordinator.trust import authority, join_lines, peers, sealing, signing
-from tests.support import mic_world
-from tests.unit.coordinator.mic import joining_machine
+from tests.support import joining_machine, mic_world
 from tiercast import errors
 from tiercast.api import backlog, base, servers
 

@@ -13,7 +13,7 @@ from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
 from tests.support import granted_teams, two_teams
 from tests.support.two_teams import NIGHT, settings
-from tests.unit.coordinator.mic.referring_chain import NEW_ADDRESS, STAGED, command_of, source
+from tests.unit.coordinator.mic.release_engine.referring_chain import NEW_ADDRESS, STAGED, command_of, source
 from tiercast.api import base, migration, stages
 
 pytestmark = pytest.mark.anyio

@@ -5,7 +5,7 @@ import pytest
 
 from coordinator.mic.jobs import receipts
 from coordinator.mic.request import permissions
-from tests.unit.coordinator.mic.job_world import System
+from tests.unit.coordinator.mic.servers.job_world import System
 from tiercast.api import base, job_messages, jobs, people, programs, routes
 
 pytestmark = pytest.mark.anyio

@@ -12,7 +12,7 @@ from coordinator.mic.views import machines
 from coordinator.propagation import operations
 from nodeagent.servershell.monitoring import machine_probe
 from nodeagent.supervision import active_state, orphans
-from tests.unit.coordinator.mic import job_world
+from tests.unit.coordinator.mic.servers import job_world
 from tiercast.api import base, machine_facts, views
 from tiercast.common import clock
 

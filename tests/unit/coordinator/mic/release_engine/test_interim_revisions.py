@@ -12,7 +12,7 @@ from coordinator.propagation.protocol import events, messages, server_status
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import running
 from tests.support import branches, mic_world
-from tests.unit.coordinator.mic import upgrade_world
+from tests.unit.coordinator.mic.release_engine import upgrade_world
 from tiercast.api import base, upgrades
 
 pytestmark = pytest.mark.anyio

@@ -26,7 +26,7 @@ from coordinator.propagation.protocol import join_messages, messages
 from coordinator.store import commands
 from nodeagent.installer import from_server
 from tests.support import branches, release_builds
-from tests.unit.coordinator.mic import upgrade_world
+from tests.unit.coordinator.mic.release_engine import upgrade_world
 from tiercast import errors
 from tiercast.api import artifacts, base, servers, upgrades
 from tiercast.common import limits

@@ -17,7 +17,7 @@ from coordinator.mic.state import alert_destinations
 from tests.support import branches, mic_world
 from tests.support.chain_notifications import CAUSE, crash, fail_over, notified_chain, recover, replace_receivers, watch
 from tests.support.chain_problems import listed
-from tests.unit.coordinator.mic.chain_health import metric, status_of
+from tests.unit.coordinator.mic.status.chain_health import metric, status_of
 from tiercast.api import base, holds, people, problems, secrets
 
 pytestmark = pytest.mark.anyio

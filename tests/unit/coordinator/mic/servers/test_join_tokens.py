@@ -17,7 +17,7 @@ from coordinator.propagation.protocol import join_messages, messages, objects
 from coordinator.store import commands
 from coordinator.trust import certificates, join_lines, signing
 from tests.support import builders, mic_world
-from tests.unit.coordinator.mic.joining_machine import Machine, joined, line_of
+from tests.support.joining_machine import Machine, joined, line_of
 from tiercast import errors
 from tiercast.api import base, servers
 

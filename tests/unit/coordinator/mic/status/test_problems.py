@@ -18,7 +18,7 @@ from nodeagent.servershell.monitoring import status as agent_status
 from tests.security import cluster
 from tests.support import branches, mic_world
 from tests.support.chain_problems import back_up, listed, not_ready, quiet_chain, report
-from tests.unit.coordinator.mic.chain_health import metric, status_of
+from tests.unit.coordinator.mic.status.chain_health import metric, status_of
 from tiercast.api import base, group_states, holds, job_messages, machine_facts
 
 pytestmark = pytest.mark.anyio
