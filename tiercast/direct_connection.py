@@ -13,6 +13,7 @@ Invariants:
 import abc
 import collections
 import contextlib
+import functools
 import itertools
 import math
 import select
@@ -28,7 +29,7 @@ from tiercast.api import base, frames
 from tiercast.connection import connections, failover
 from tiercast.connection.portable import ownership, runtimes
 
-CHECK_S = 1.0  # how often a waiting caller checks that the coordinator still responds
+CHECK_S = 1.0  # between the checks of an event loop, and of a thread that leaves the reading to another
 PING_S = 2.5  # of silence before a ping, and again before the coordinator counts as frozen
 SEARCH_CHECK_S = 0.025  # how often a waiting caller checks whether a successor has been found
 FRESH_S = 0.002  # after a response, the connection is used again without a check for its end
@@ -44,14 +45,14 @@ _Arguments = TypeVarTuple("_Arguments")
 class Exchange:
     """One request with the responses that its caller has not read yet."""
 
-    __slots__ = ("consumed_bytes", "is_finished", "is_stream", "number", "responses", "wake")
+    __slots__ = ("consumed_bytes", "is_finished", "is_interrupted", "is_stream", "number", "responses", "wake")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.responses: collections.deque[frames.Response] = collections.deque()
         self.wake: Callable[[], object] | None = None
         self.consumed_bytes = 0
-        self.is_finished = self.is_stream = False
+        self.is_finished = self.is_stream = self.is_interrupted = False
 
 
 class Connection(abc.ABC):
@@ -75,7 +76,7 @@ class Connection(abc.ABC):
         self._unsent = bytearray()
         self._exchanges: dict[int, Exchange] = {}
         self._on_refusal: dict[int, Callable[[], None]] = {}
-        self._abandoned: collections.deque[Exchange] = collections.deque()
+        self._deferred: collections.deque[Callable[[], None]] = collections.deque()
         self._numbers = itertools.count(1)
         self._pinged_at: float | None = None
         self._is_retired = False
@@ -101,11 +102,11 @@ class Connection(abc.ABC):
         else:
             self._search_at = time.monotonic() + PING_S  # so that searches add little to an overload
 
-    def _next_check_s(self) -> float:
+    def _next_check_s(self, idle_s: float) -> float:
         if self._pinged_at is not None and self._search_at == math.inf:
             return SEARCH_CHECK_S
         is_expecting = self._pinged_at is not None or self._last_call in self._exchanges
-        return min(failover.LATE_S, CHECK_S) if is_expecting else CHECK_S
+        return min(failover.LATE_S, CHECK_S) if is_expecting else idle_s
 
     @property
     def is_idle(self) -> bool:
@@ -149,9 +150,11 @@ class Connection(abc.ABC):
         """
         if exchange.is_stream and ownership.is_foreign(self._socket):  # the program has run since the last response
             raise ConnectionError(self.failure or "the connection belongs to another process")
-        left_s = timeout_s
+        left_s, interrupt = timeout_s, functools.partial(self._interrupt, exchange)
         while not exchange.responses and not self.failure:
-            await self._wait(exchange, step_s := runtimes.allow_wait(runtime, left_s))
+            await self._wait(exchange, step_s := runtimes.allow_wait(runtime, left_s, interrupt))
+            if exchange.is_interrupted and not exchange.responses:
+                raise runtimes.Interrupted
             if not exchange.responses and runtimes.time_left_s(runtime) <= 0:
                 self.retire()  # calls with short limits would never wait long enough to notice a frozen coordinator
             if step_s < left_s:
@@ -190,8 +193,15 @@ class Connection(abc.ABC):
             self._exchanges.pop(exchange.number, None)
             if not self._is_retired:  # checked afterwards, so that `retire` or this call sees an idle connection
                 return
+        self._defer(self._forget, exchange)
+
+    def _interrupt(self, exchange: Exchange) -> None:
+        exchange.is_interrupted = True
+        self._defer(self._wake, exchange)
+
+    def _defer(self, action: Callable[[Exchange], None], exchange: Exchange) -> None:
         if not self._owner.is_inherited:
-            self._abandoned.append(exchange)
+            self._deferred.append(functools.partial(action, exchange))
             self._clean_up()
 
     def retire(self) -> None:
@@ -203,22 +213,25 @@ class Connection(abc.ABC):
             self._clean_up()
 
     def _clean_up(self) -> None:
-        """Do the work of `finish` and `retire`. If the lock is taken, its holder does that work afterwards."""
-        while self._abandoned or (self._is_retired and not self._exchanges and not self.failure):
+        """Do the deferred work and that of `retire`. If the lock is taken, its holder does that work afterwards."""
+        while self._deferred or (self._is_retired and not self._exchanges and not self.failure):
             if not self._lock.acquire(blocking=False):
                 return
             try:
-                while self._abandoned:
-                    exchange = self._abandoned.popleft()
-                    if self._exchanges.pop(exchange.number, None) and not exchange.is_finished:
-                        self._cancel(exchange)
+                while self._deferred:
+                    self._deferred.popleft()()
                 if self._is_retired and not self._exchanges:
                     self._fail("the client was closed")
             finally:
                 self._lock.release()
 
-    def _cancel(self, exchange: Exchange) -> None:
-        if not self.failure and not ownership.is_foreign(self._socket):
+    def _wake(self, exchange: Exchange) -> None:
+        if exchange.wake is not None and not ownership.is_foreign(self._socket):
+            exchange.wake()
+
+    def _forget(self, exchange: Exchange) -> None:
+        is_open = self._exchanges.pop(exchange.number, None) and not exchange.is_finished
+        if is_open and not self.failure and not ownership.is_foreign(self._socket):
             self._unsent += frames.encode(frames.Cancel(exchange.number))
             with contextlib.suppress(OSError):  # the next reader notices the failure
                 self._write()
@@ -238,7 +251,7 @@ class Connection(abc.ABC):
             except BaseException:
                 self._fail("a call was interrupted")
                 raise
-        if self._abandoned or self._is_retired:
+        if self._deferred or self._is_retired:
             self._clean_up()
 
     # --- with the lock held -------------------------------------------------------------------------------------------
@@ -370,9 +383,8 @@ class ThreadConnection(Connection):
     async def _wait(self, exchange: Exchange, timeout_s: float) -> None:
         deadline = time.monotonic() + timeout_s
         try:
-            while not (exchange.responses or self.failure) and (left_s := deadline - time.monotonic()) > 0:
-                is_checking = exchange.number == self._last_call or self._reader in {None, exchange}
-                self._wait_once(exchange, min(left_s, self._next_check_s() if is_checking else CHECK_S))
+            while (left_s := deadline - time.monotonic()) > 0 and self._wait_once(exchange, left_s):
+                pass
         finally:
             self._with_lock(self._stop_waiting, exchange)
 
@@ -388,29 +400,38 @@ class ThreadConnection(Connection):
             assert successor.wake is not None
             successor.wake()
 
-    def _wait_once(self, exchange: Exchange, timeout_s: float) -> None:
-        """Wait for the socket, or sleep while another thread does. A sleeper whose time is up reads the socket too,
-        because a signal handler may be keeping the reader busy.
+    def _wait_once(self, exchange: Exchange, timeout_s: float) -> bool:
+        """Wait for the socket, or sleep while another thread does, and return whether to go on. A sleeper whose time is
+        up reads the socket too, because a signal handler may be keeping the reader busy.
         """
         woken = None
         with self._lock:
-            if exchange.responses or self.failure:
-                return
+            if exchange.responses or self.failure or exchange.is_interrupted:
+                return False
             if self._reader is None or self._reader is exchange:
                 self._reader, self._reading_thread = exchange, threading.get_ident()
                 self._sleepers.pop(exchange, None)
                 exchange.wake = self._interrupt_reader
             else:
-                woken = threading.Event()
-                self._sleepers[exchange], exchange.wake = None, woken.set
+                (woken := threading.Lock()).acquire()  # unlike an `Event`, it is safe in a signal handler
+                self._sleepers[exchange], exchange.wake = None, functools.partial(_release_once, woken)
+        self._clean_up()
         if woken is None:
+            check_s = self._next_check_s(self._received_at + PING_S - time.monotonic())
             self._poller.modify(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
-            ready = self._poller.poll(1000 * timeout_s)
+            ready = self._poller.poll(1000 * max(0.0, min(timeout_s, check_s)))
             if (self._alarm.fileno(), select.POLLIN) in ready and not self._owner.is_inherited:
                 self._alarm.recv(4096)
-        elif woken.wait(timeout_s):
-            return
+        else:
+            check_s = self._next_check_s(CHECK_S) if exchange.number == self._last_call else CHECK_S
+            if woken.acquire(timeout=min(timeout_s, check_s)):
+                return True
         self._with_lock(self._transfer_and_check)
+        return not exchange.responses
+
+    def _wake(self, exchange: Exchange) -> None:
+        self._reading_thread = 0  # a signal handler runs in the reader's thread, which then resumes its wait
+        super()._wake(exchange)
 
     def _interrupt_reader(self) -> None:
         if self._reader is not None and self._reading_thread != threading.get_ident():
@@ -429,3 +450,8 @@ class ThreadConnection(Connection):
     def _close_sockets(self) -> None:
         for connected in (self._socket, self._alarm, self._trigger):
             ownership.close(connected)
+
+
+def _release_once(lock: "threading.Lock") -> None:
+    if lock.locked():
+        lock.release()

@@ -67,7 +67,7 @@ class LoopConnection(direct_connection.Connection):
     def _plan_check(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._check is not None:
             self._check.cancel()
-        delay_s = self._next_check_s()
+        delay_s = self._next_check_s(direct_connection.CHECK_S)
         self._check, self._is_resting = loop.call_later(delay_s, self._on_check), delay_s > failover.LATE_S
 
     def _on_check(self) -> None:

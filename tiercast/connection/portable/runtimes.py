@@ -11,7 +11,7 @@ import math
 import select
 import socket
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar, cast
 
 from . import ownership, threads
@@ -69,10 +69,13 @@ class Limited:
         self.runtime = runtime
         self.deadline = time.monotonic() + limit_s
         self.is_interrupted = False
+        self.wake: Callable[[], None] | None = None
 
     def interrupt(self) -> None:
         """End the current blocking wait and all later ones. Any thread or a signal handler may call this method."""
         self.is_interrupted = True
+        if wake := self.wake:
+            wake()
 
     async def sleep(self, duration_s: float) -> None:
         while duration_s > 0:
@@ -101,14 +104,17 @@ def time_left_s(runtime: Runtime) -> float:
     return runtime.deadline - time.monotonic() if isinstance(runtime, Limited) else math.inf
 
 
-def allow_wait(runtime: Runtime, wait_s: float) -> float:
-    """Return how much of a wait may pass before the caller must ask again. Raises `Interrupted` if none may."""
+def allow_wait(runtime: Runtime, wait_s: float, wake: Callable[[], None] | None = None) -> float:
+    """Return how much of a wait may pass before the caller must ask again. Raises `Interrupted` if none may. A wait
+    that `wake` can end needs no short steps, because `Limited.interrupt` calls that function.
+    """
     if not isinstance(runtime, Limited):
         return wait_s
+    runtime.wake = wake or runtime.wake  # before the check, so that no interruption is missed
     if runtime.is_interrupted or (left_s := time_left_s(runtime)) <= 0:
         raise Interrupted
     # A task is cancelled instead of interrupted, and short waits would keep its connection from sending pings.
-    return min(wait_s, left_s, INTERRUPT_S if is_blocking(runtime) else math.inf)
+    return min(wait_s, left_s, INTERRUPT_S if wake is None and is_blocking(runtime) else math.inf)
 
 
 def run(coroutine: Coroutine[Any, Any, _T]) -> _T:
