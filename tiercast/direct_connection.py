@@ -45,12 +45,22 @@ _Arguments = TypeVarTuple("_Arguments")
 class Exchange:
     """One request with the responses that its caller has not read yet."""
 
-    __slots__ = ("consumed_bytes", "is_finished", "is_interrupted", "is_stream", "number", "responses", "wake")
+    __slots__ = (
+        "consumed_bytes",
+        "is_finished",
+        "is_interrupted",
+        "is_stream",
+        "number",
+        "on_refusal",
+        "responses",
+        "wake",
+    )
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.responses: collections.deque[frames.Response] = collections.deque()
         self.wake: Callable[[], object] | None = None
+        self.on_refusal: Callable[[], None] | None = None
         self.consumed_bytes = 0
         self.is_finished = self.is_stream = self.is_interrupted = False
 
@@ -75,7 +85,6 @@ class Connection(abc.ABC):
         self._parser = frames.Parser(frames.SERVER_FRAMES, frames.RESPONSE_BYTES)
         self._unsent = bytearray()
         self._exchanges: dict[int, Exchange] = {}
-        self._on_refusal: dict[int, Callable[[], None]] = {}
         self._deferred: collections.deque[Callable[[], None]] = collections.deque()
         self._numbers = itertools.count(1)
         self._pinged_at: float | None = None
@@ -130,10 +139,12 @@ class Connection(abc.ABC):
         self._with_lock(self._register, exchange, frame)
         return exchange
 
-    def notify(self, verb: str, body: bytes, on_refusal: Callable[[], None]) -> None:
-        """Send a request without waiting. If it is refused, the reader calls `on_refusal` with the lock held."""
-        self._on_refusal[number := next(self._numbers)] = on_refusal
-        self._with_lock(self._send, frames.Request(number, verb, body, ""))
+    def report(self, stream: Exchange, body: bytes, on_refusal: Callable[[], None]) -> None:
+        """Send a report without waiting. While `stream` lasts, the reader calls `on_refusal`, with the lock held, for
+        each error that no caller waits for.
+        """
+        stream.on_refusal = on_refusal
+        self._with_lock(self._send, frames.Request(next(self._numbers), frames.REPORT, body, ""))
 
     async def receive(
         self,
@@ -314,8 +325,9 @@ class Connection(abc.ABC):
             exchange.responses.append(response)
             if exchange.wake is not None:
                 exchange.wake()
-        elif (on_refusal := self._on_refusal.pop(response.number, None)) and response.code:
-            on_refusal()
+        elif response.code:
+            for on_refusal in filter(None, [one.on_refusal for one in list(self._exchanges.values())]):
+                on_refusal()
 
     def _transfer_and_check(self) -> None:
         """Also detect a frozen coordinator, whose kernel still acknowledges packets."""

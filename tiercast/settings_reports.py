@@ -21,7 +21,7 @@ from typing import NamedTuple
 import msgspec
 
 from tiercast import direct_requests, errors, settings_cache, transport, watches
-from tiercast.api import base, readers
+from tiercast.api import readers
 from tiercast.common import backoff, limits, redaction, wording
 from tiercast.connection import api_client
 from tiercast.connection.portable import ownership, threads
@@ -71,10 +71,10 @@ class Reporter:
     def update(self) -> None:
         """Report the status if it has changed. The master of uWSGI serves no request, and never reports."""
         is_due = self._last_sent not in {None, self._get_status()} and time.monotonic() >= self._next_at
-        if is_due and not self._failures and self.watch and (connection := self.watch.active_connection()):
+        if is_due and not self._failures and self.watch and (stream := self.watch.active_stream()):
             body = msgspec.json.encode(self._next_ack())
             if not self.is_closed:  # checked afterwards, so that the last report has the highest number
-                connection.notify(base.Verb.KV_ACK, body, self.repeat)
+                stream[0].report(stream[1], body, self.repeat)
             return
         if not threads.is_in_uwsgi_master():
             self._start_once()

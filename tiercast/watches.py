@@ -35,9 +35,9 @@ class Watch:
         self._needs_active = False
         """Whether a standby has rejected this watch, for example because only the active coordinator has its keys."""
 
-    def active_connection(self) -> direct_connection.Connection | None:
-        """Return the stream's connection if it takes requests for the active coordinator."""
-        return self._stream[0] if self._stream and not self._is_on_standby and self._stream[0].is_usable() else None
+    def active_stream(self) -> tuple[direct_connection.Connection, direct_connection.Exchange] | None:
+        """Return the stream if its connection takes requests for the active coordinator."""
+        return self._stream if self._stream and not self._is_on_standby and self._stream[0].is_usable() else None
 
     async def next(self, api: transport.Transport) -> operations.Changes:
         """Wait for the next batch that has events or is a reset. Temporary errors are retried for ever."""

@@ -27,6 +27,8 @@ STREAM: Final = "kv.stream"
 """The operation that takes a `kv.Watch`, and responds with one `kv.Watched` after another."""
 TURN: Final = "kv.turn"
 """The operation that takes a `kv.AwaitTurn`, and responds with a `kv.Turn`."""
+REPORT: Final = "kv.report"
+"""The operation `kv.ack` for a caller that needs only an error. A success usually gets no response."""
 CONNECTION: Final = 0
 """The number of the response to `Hello`, and of an error that ends the connection."""
 

@@ -211,7 +211,12 @@ class Session(asyncio.Protocol):
         number = request.number
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
-        if request.verb == _ACK and self._backend.try_acknowledge(self.token, request.body, self._id):
+        if request.verb == frames.REPORT:
+            if self._backend.try_acknowledge(self.token, request.body, self._id):
+                self._backend.count(_ACK, "")
+            else:
+                self._start_call(msgspec.structs.replace(request, verb=_ACK))
+        elif request.verb == _ACK and self._backend.try_acknowledge(self.token, request.body, self._id):
             self._send_result(request, _ACKED)
         elif request.verb not in _WAITING:
             if not self._try_shortcut(request):

@@ -5,6 +5,7 @@ a write costs nothing: the folders are read only when somebody asks for the list
 """
 
 import collections
+import functools
 import heapq
 
 import anyio
@@ -25,6 +26,7 @@ LISTED = 1000  # programs in one response
 RECOUNT_S = 0.5  # how soon a waiting request notices that a program has disconnected or fallen silent
 _ORDER = {reader_table.REJECTED: 0, reader_table.WAITING: 1, reader_table.SILENT: 2, reader_table.CURRENT: 3}
 _ROUTE = routes.BY_VERB[base.Verb.KV_ACK]
+_matches = functools.lru_cache(maxsize=256)(tokens.matches)  # thousands of programs share a token
 
 _Found = list[tuple[str, reader_table.Key, reader_table.Entry]]
 
@@ -56,7 +58,7 @@ def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connec
     The copy may lag for a moment, but a report reveals nothing. Return False if the copy has no such valid token.
     """
     stored = ctx.component(token_table.TokenTable).records.get(tokens.public_id(token) or "")
-    if stored is None or stored.is_expired(ctx.clock.wall()) or not tokens.matches(token, stored.digest):
+    if stored is None or stored.is_expired(ctx.clock.wall()) or not _matches(token, stored.digest):
         return False
     person = stored.person
     master = authentication.check_account(ctx, person)

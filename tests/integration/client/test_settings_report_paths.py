@@ -82,3 +82,17 @@ def test_a_wait_gives_up_early_only_on_a_program_that_has_disconnected_and_stays
         closing.start()
         assert set(states(wait_s=20.0).values()) == {"silent"}
         closing.join()
+
+
+def test_a_report_is_recorded_without_a_response_and_a_refused_one_gets_its_error(tmp_path):
+    def report(number, prefix):
+        return frames.Request(number, frames.REPORT, msgspec.json.encode(readers.Ack(prefix=prefix, id="a", pid=7)))
+
+    with direct_world.running(tmp_path) as system:
+        conditions.until(lambda: system.mic.ctx.component(token_table.TokenTable).records)
+        peer = system.peer(system.world.token.text)
+        peer.send(report(1, "shop/"), report(2, "not a folder"))
+        response = peer.receive()
+        assert (response.number, response.code) == (2, "usage")
+        assert [one["pid"] for one in system.request(base.Verb.KV_READERS, readers.ListReaders())["readers"]] == [7]
+        assert system.service.requests[base.Verb.KV_ACK, ""] == 1
