@@ -279,6 +279,15 @@ def _settings(run: saved.Saved) -> Table:
     return table
 
 
+def _idle_settings(run: saved.Saved) -> Table:
+    figures = ("settings_cpu_percent", "watches_cpu_percent", "reports_cpu_percent")
+    table: list[Sequence[Cell]] = [("Share of one core", "With reports", "Without reports", "Cost of the reports")]
+    for case in _list_cases(run, figures[-1]):
+        shares = (_find(run, case, figure, "{:.1f}%".format) for figure in figures)
+        table.append((case.removeprefix("tiercast, "), *shares))
+    return table
+
+
 Extract = Callable[[saved.Saved], Table]
 
 
@@ -311,6 +320,7 @@ TABLES: Mapping[str, Source] = {
         ("etcd",),
     ),
     "kv-settings": Source("kv-settings", _settings, ("etcd",)),
+    "kv-settings-idle": Source("kv-settings-idle", _idle_settings, ("etcd",)),
     "startup": Source("startup", _list_figure(("Command", "Time"), "elapsed_ms", _MS)),
     "outbox-send": Source("outbox-send", _outbox_send, ("nats",)),
     "applications": Source("applications", _applications),

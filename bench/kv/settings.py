@@ -21,15 +21,20 @@ from bench.kv import fan_out, load, settings_program, systems
 from bench.peers import client_group, etcd_clients
 from bench.propagation import programs
 from bench.store import etcd
+from coordinator.mic.kv import operations
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.connection import api_client, contexts, key_requests
 from tiercast.connection.portable import runtimes
 
 PER_PROCESS = 50  # programs that share one interpreter
+IDLE_PER_PROCESS = 250
+STARTING = 2  # processes at a time; a start alternates between the program and the coordinator
+SETTLE_S = 2.0
+LATE_S = 2.0  # a longer delay of the reports would make them look cheaper
+_OVERLOADED = "the machine is overloaded; use fewer programs"
 WARM_UP = 3  # changes
 PAUSE_S = 0.3  # between two changes
-IDLE_S = 3 * readers.REPORT_S
 _KEYS = {"price": "0", "currency": "EUR", "banner": "Sale", "checkout": "true", "pool_size": "20", "timeout_s": "1.5"}
 _PRICE = f"{settings_program.FOLDER}price"
 _LIST = api_client.Ask(path=f"{key_requests.KV}/readers?prefix={settings_program.FOLDER}&wait=10s")
@@ -59,12 +64,12 @@ class _Operator:
         self.client = tiercast.Client(servers=context.servers, ca=authority, token=context.token)
         self._count = count
 
-    def wait(self) -> None:
+    def wait(self) -> readers.Readers:
         deadline = time.monotonic() + load.SEEN_S
         while True:
             listed = runtimes.run(self.client._api.send(_LIST)).as_(readers.Readers)  # noqa: SLF001 as a command does
             if listed.current == self._count:
-                return
+                return listed
             if time.monotonic() > deadline:
                 raise observe.UnseenError(f"only {listed.current} of {self._count} programs have acknowledged a change")
 
@@ -74,23 +79,36 @@ class _Operator:
 
 
 @contextlib.asynccontextmanager
-async def _programs(running: cluster.World, kind: str, count: int, port: int = 0) -> AsyncIterator[list[int]]:
-    """Run programs of one kind, and yield the IDs of their processes."""
-    async with contextlib.AsyncExitStack() as stack:
-        pids = []
-        for first in range(0, count, PER_PROCESS):
-            size = min(PER_PROCESS, count - first)
+async def _programs(
+    running: cluster.World, kind: str, count: int, port: int = 0
+) -> AsyncIterator[list[programs.Program]]:
+    """Run programs of one kind, and yield their processes."""
+    per_process, processes = IDLE_PER_PROCESS if kind == "idle" else PER_PROCESS, []
+    try:
+        for first in range(0, count, per_process):
+            size = min(per_process, count - first)
             argv = (sys.executable, "-P", "-m", settings_program.__name__, kind, str(size), str(port))
-            process = await programs.start(kind, argv, running.root, {contexts.VARIABLE: str(running.context_file)})
-            stack.push_async_callback(process.end)
+            environment = {contexts.VARIABLE: str(running.context_file)}
+            processes.append(await programs.start(kind, argv, running.root, environment))
+            if len(processes) >= STARTING:
+                await processes[-STARTING].hear()
+        for process in processes[1 - STARTING :]:
             await process.hear()
-            pids.append(process.pid)
-        yield pids
+        yield processes
+    finally:
+        for process in processes:  # all at once, because the remaining ones would compete with those that exit
+            process.stop()
+        await asyncio.gather(*(process.end() for process in processes))
 
 
 async def _time_changes(
-    case: str, change: Callable[[int], Awaitable[None]], servers: Sequence[int], pids: Sequence[int], changes: int
+    case: str,
+    change: Callable[[int], Awaitable[None]],
+    servers: Sequence[int],
+    processes: Sequence[programs.Program],
+    changes: int,
 ) -> list[measures.Measure]:
+    pids = [process.pid for process in processes]
     used, samples = load.Used([*servers, *pids]), []
     for price in range(1, WARM_UP + changes + 1):
         await asyncio.sleep(PAUSE_S)
@@ -114,10 +132,10 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
         with contextlib.closing(operator.client):
             for name, value in _KEYS.items():
                 operator.client.put(settings_program.FOLDER + name, value)
-            async with _programs(running, "settings", count) as pids:
+            async with _programs(running, "settings", count) as processes:
                 operator.wait()
                 servers = cleanup.lasting_pids(running.directory("c1"))
-                ours = await _time_changes(f"tiercast, {subject}", operator.change, servers, pids, changes)
+                ours = await _time_changes(f"tiercast, {subject}", operator.change, servers, processes, changes)
         await asyncio.to_thread(running.cut_power, ["c1"])
         member, acks = etcd.Etcd(running.root, 1), _EtcdAcks(count)
         try:
@@ -128,8 +146,8 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
             await acks.watching.wait()
             result = list(ours)
             for kind in ("etcd", "aetcd"):
-                async with _programs(running, kind, count, member.port) as pids:
-                    theirs = await _time_changes(f"{kind}, {subject}", acks.change, member.pids, pids, changes)
+                async with _programs(running, kind, count, member.port) as processes:
+                    theirs = await _time_changes(f"{kind}, {subject}", acks.change, member.pids, processes, changes)
                 ratio = measures.Measure(
                     bench="kv",
                     case=f"tiercast against {kind}, {subject}",
@@ -144,38 +162,55 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
 
 
 async def measure_idle(count: int, store: str) -> list[measures.Measure]:
-    """Return the share of one core that the coordinator's server needs for plain watches, for as many idle programs,
-    and the difference, which is the cost of the reports.
+    """Return the share of one core that the coordinator's server needs for idle programs, for the same programs
+    without their reports, and the difference.
     """
     async with contextlib.AsyncExitStack() as stack:
         options: tuple[str, ...] = ()
+        store_pids: list[int] = []
         if store == "etcd":
             member = etcd.Etcd(
                 pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1
             )
             stack.push_async_callback(member.close)
             await member.start()
+            store_pids = member.pids
             options = ("--store", f"etcd://{settings_program.HOST}:{member.port}/tiercast")
         running = await stack.enter_async_context(systems.ours(*options))
         operator = _Operator(running, count)
         stack.enter_context(contextlib.closing(operator.client)).put(_PRICE, "0")
-        async with _programs(running, "watch", count):
-            watches = await _idle_percent(running)
-        async with _programs(running, "settings", count) as pids:
-            operator.wait()
-            used = load.Used([*cleanup.lasting_pids(running.directory("c1")), *pids])
-            total = await _idle_percent(running)
-            operator.wait()
-            values = {
-                "watches_cpu_percent": watches,
-                "settings_cpu_percent": total,
-                "reports_cpu_percent": total - watches,
-            }
-            return fan_out.figures(f"tiercast, {count} idle programs, {store} store", values, used)
+        processes = await stack.enter_async_context(_programs(running, "idle", count))
+        operator.wait()
+        await asyncio.sleep(SETTLE_S)
+        servers, pids = cleanup.lasting_pids(running.directory("c1")), [process.pid for process in processes]
+        used, began = load.Used([*servers, *pids, *store_pids]), time.monotonic()
+        total, clients = await _idle_percent(servers, pids)
+        if max(one.age_s for one in operator.wait().readers) > readers.REPORT_S + LATE_S:
+            raise observe.UnseenError("the programs report too late", hint=_OVERLOADED)
+        await _stop_reports(processes, count)
+        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep((began - time.monotonic()) % operations.WAIT_S)  # so that as many empty batches are due
+        watches, _ = await _idle_percent(servers, pids)
+        await _stop_reports(processes, count)
+        values = {
+            "watches_cpu_percent": watches,
+            "settings_cpu_percent": total,
+            "reports_cpu_percent": total - watches,
+            "programs_cpu_percent": clients,
+        }
+        return fan_out.figures(f"tiercast, {count} idle programs, {store} store", values, used)
 
 
-async def _idle_percent(running: cluster.World) -> float:
-    servers = cleanup.lasting_pids(running.directory("c1"))
-    before_s = fan_out.cpu_s(servers)
-    await asyncio.sleep(IDLE_S)
-    return 100 * (fan_out.cpu_s(servers) - before_s) / IDLE_S
+async def _stop_reports(processes: Sequence[programs.Program], count: int) -> None:
+    """Also check that every program has kept its connection."""
+    connected = sum([(await process.ask({}))["programs"] for process in processes])
+    if connected != count:
+        raise observe.UnseenError(f"only {connected} of {count} programs have kept their connection", hint=_OVERLOADED)
+
+
+async def _idle_percent(*groups: Sequence[int]) -> list[float]:
+    """Return the CPU use of each group of processes during a time in which each program reports once."""
+    began, before = time.monotonic(), [fan_out.cpu_s(group) for group in groups]
+    await asyncio.sleep(readers.REPORT_S)
+    elapsed_s = time.monotonic() - began
+    return [100 * (fan_out.cpu_s(group) - start) / elapsed_s for group, start in zip(groups, before, strict=True)]

@@ -1,6 +1,7 @@
 """Runs Debian's etcd with its default durability settings, and provides a minimal gRPC client for it."""
 
 import asyncio
+import contextlib
 import itertools
 import pathlib
 import urllib.error
@@ -151,5 +152,6 @@ class Etcd:
             client.close()
         while self._processes:
             process = self._processes.pop()
-            process.kill()
+            with contextlib.suppress(ProcessLookupError):  # Ctrl-C reaches the members too
+                process.kill()
             await process.wait()

@@ -120,3 +120,12 @@ def test_a_change_of_settings_is_timed_until_all_programs_of_each_system_have_ac
     times = {one.case.partition(",")[0]: one.value for one in found if one.figure == "last_ack_ms"}
     ratios = [one.value for one in found if one.figure == "last_ack_ratio"]
     assert ratios == [pytest.approx(times["tiercast"] / times[peer], rel=0.01) for peer in ("etcd", "aetcd")]
+
+
+@pytest.mark.system
+def test_the_cost_of_reports_is_the_difference_to_the_same_programs_without_them() -> None:
+    argv = (installation.command(), "bench", "kv", "--idle-settings", "3", "--store", "built-in", "-o", "json")
+    found = saved.of(subprocess.check_output(argv, text=True).splitlines(), "kv").figures
+    shares = {one.figure.removesuffix("_cpu_percent"): one.value for one in found}
+    assert min(shares["settings"], shares["watches"], shares["programs"]) > 0
+    assert shares["reports"] == pytest.approx(shares["settings"] - shares["watches"], abs=0.001)

@@ -101,6 +101,9 @@ def save_every_section(tmp_path):
     times = {"tiercast": 8, "etcd": 10, "aetcd": 4}
     acks = [(f"{name}, one change to 9 programs", "last_ack_ms", ms) for name, ms in times.items()]
     save_chain(tmp_path, file="kv-settings", figures=acks)
+    shares = {"settings": 12.5, "watches": 10, "reports": 2.5}
+    idle = [("tiercast, 9 idle programs, etcd store", f"{name}_cpu_percent", share) for name, share in shares.items()]
+    save_chain(tmp_path, file="kv-settings-idle", figures=idle)
     clients = python_client.to_figures(
         "get", 3, {"tiercast": 0.0005, "etcd3": 0.002, python_client.FASTEST: 0.001}, 0.0
     )
@@ -118,6 +121,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     pages.append(pathlib.Path(shutil.copy(ROOT / "docs/how-to/etcd-store.md", tmp_path)))
     assert headline.update(tmp_path, pages) == []
     readme, manual = pages[0].read_text(), "".join(page.read_text() for page in pages[1:])
+    assert "| 9 idle programs, etcd store | 12.5% | 10.0% | 2.5% |" in manual
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
     assert "| A change to 1,000 servers on loopback | 777 ms | etcd: 1,554 ms | 0.50 |" in readme
