@@ -134,6 +134,8 @@ def document() -> dict[str, Any]:
         del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
     for shape in {_body_type(route) for route in routes.ROUTES}:
         _keep_released_option_types(shape, components[known[shape]["$ref"].rpartition("/")[2]].get("properties", {}))
+    for shape in (base.Upload, base.Validate):
+        _allow_source_instead_of_files(components[known[shape]["$ref"].rpartition("/")[2]])
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
@@ -166,6 +168,14 @@ def _keep_released_option_types(request: type[msgspec.Struct], properties: dict[
     for name in ("stage_s",) if request is base.Rollback else ("stage_s", "keep"):
         if "anyOf" in properties.get(name, {}):
             properties[name] = next(one for one in properties[name]["anyOf"] if one["type"] != "null")
+
+
+def _allow_source_instead_of_files(schema: dict[str, Any]) -> None:
+    """Describe the HTTP form of a request whose struct requires `files`. `anyOf` would change generated clients."""
+    only_files = {"type": "object", "properties": {"files": schema["properties"]["files"]}, "required": ["files"]}
+    schema["properties"].setdefault("source", only_files)
+    schema |= {"required": [], "if": {"required": ["source"]}, "else": {"required": ["files"]}}
+    schema["description"] = "Give the document either in `files` or in `source`."
 
 
 def _public_name(name: str) -> str:
@@ -216,6 +226,8 @@ def _operation(route: routes.Route, known: _Known) -> dict[str, Any]:
             "required": True,
             "content": _request_body_content(route, known[_body_type(route)]),
         }
+    if route.body is routes.Body.DOCUMENT:
+        operation["requestBody"]["description"] = "This request, or the document itself as YAML or as JSON."
     return operation
 
 
