@@ -50,3 +50,15 @@ def test_every_folder_of_unit_tests_mirrors_a_package_or_an_area_of_the_coordina
     assert not [
         folder for folder in folders - of_coordinator if folder == "." or not any((tree.ROOT / folder).glob("*.py"))
     ]
+
+
+def test_every_test_that_an_example_in_the_product_names_exists() -> None:
+    named = {
+        name
+        for path in tree.python_files("coordinator", "nodeagent", "tiercast")
+        for name in re.findall(r"`(test_\w+)`", path.read_text(encoding="utf-8"))
+    }
+    assert named
+    for path in (tree.ROOT / "tests").rglob("test_*.py"):
+        named -= set(re.findall(r"def (test_\w+)\(", path.read_text(encoding="utf-8")))
+    assert not named

@@ -1,7 +1,17 @@
 """Tracks how far back the histories are complete. This module does no I/O.
 
 A history cannot show that something is missing before its first entry, and a missing history shows nothing at all.
+A *horizon* therefore records the revision and the time before which the histories of a range may lack whole keys.
 Invariant: a horizon is stored before the removal of the entries that it stands for.
+
+Example, from `test_a_deleted_key_whose_history_has_expired_is_not_forgotten`:
+
+    `flags/` is listed in `keys.history`     a horizon LISTED for `flags/`
+    revision 3 puts `flags/a`                no change
+    revision 4 deletes `flags/a`             no change
+    30 days later, that history is removed   also a horizon DROPPED for `flags/`, at revision 4
+
+A revert of `flags/` to revision 3 would now miss `flags/a`, so it is rejected. A revert to revision 4 still works.
 """
 
 import hashlib

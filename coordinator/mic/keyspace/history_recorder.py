@@ -8,6 +8,14 @@ Invariants:
 
 - An entry names an account only if that account's request has made the change.
 - A change without a record gets an entry without an account, or a gap if its value is unknown too.
+
+Example, from `test_changes_while_the_prefix_was_not_listed_are_a_gap`. A cell shows what the key's history gains:
+
+                                    flags/changed       flags/deleted          flags/same
+    admin puts 1 into each key      1, by admin         1, by admin            1, by admin
+    `flags/` is no longer listed    a gap               a gap                  a gap
+    a put of 2, and a deletion      nothing             nothing                nothing
+    `flags/` is listed again        2, no account       deletion, no account   loses its gap
 """
 
 import bisect

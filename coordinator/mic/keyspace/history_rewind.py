@@ -1,6 +1,16 @@
 """Works out from the histories what the keys of a range were at an earlier revision or time. This module does no I/O.
 
 Invariant: a key counts as absent only if the histories prove that it did not exist.
+
+Examples for the branches of `_is_known`, from `test_a_prefix_returns_to_its_state_at_one_revision` and
+`test_a_hidden_value_is_named_and_nothing_is_written`. `|` is the moment, and a late put was noticed only afterwards.
+
+    put 1, gap | late put 2   unknown, for a time: the late put may have come before that time
+    | put 2                   absent: the history begins with the key's creation
+    | put 2, after a purge    unknown: the purge has removed the earlier entries
+    | 20 puts                 unknown: a full history may have lost its oldest entries
+    put 1, gap | late put 2   unknown, for a revision: the key may have changed during the gap
+    put 1 | put 2             1: the last entry has certainly come before the moment
 """
 
 import bisect

@@ -4,6 +4,14 @@ Invariants:
 
 - A server's record changes in the same transaction as its keys, and only if the record is the one that was read.
 - One batch is committed at a time, in the order of arrival, so servers take turns and an apply waits for at most one.
+
+Example, from `test_two_sessions_of_one_server_store_each_entry_once_and_only_the_newer_one_reports`. A server has an
+old and a new session, and the cursor in its record is the number of its last stored entry:
+
+    Session   Batch                          Cursor   Effect
+    new       entries 1 and 2, till = shut   2        stores both entries and the reported key
+    old       entries 1 to 3, till = open    3        stores only entry 3; only the newest session may report
+    new       entry 5, which follows 4       3        stores nothing, because entry 4 is missing
 """
 
 from collections.abc import Mapping, Sequence

@@ -3,6 +3,14 @@ after the import of a bundle. This module runs on every server and does no I/O.
 
 The servers follow the signed revision that they run, with the same rules as the coordinator. They add members but
 never remove one, because their revision may be older than the one from which the record was derived.
+
+Example, from `test_the_role_that_has_run_is_the_first_holder_whatever_its_order`. The role r2 runs alone on n2, and a
+bundle gives it the standby r1 on n1. The site also has a server n3. The record changes in these steps:
+
+    Input                                              Holder     Voters
+    n1 and n2 start the revision of the bundle         none       the coordinator
+    it is silent for 10 s, and n1 knows of no holder   r2 on n2   n2
+    n2 learns the ids of n1 and n3 by polling them     r2 on n2   n1, n2, n3
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
