@@ -1,6 +1,7 @@
 """A command of root leaves a server's directory usable by its owner."""
 
 import os
+import time
 
 import pytest
 
@@ -9,6 +10,13 @@ from coordinator.support import syscalls
 
 pytestmark = pytest.mark.root
 USER = 10001
+
+
+@pytest.fixture(autouse=True, params=[True, False], ids=["birth times", "no birth times"])
+def has_birth_times(request, monkeypatch):
+    if not request.param:
+        monkeypatch.setattr(syscalls, "birth_time_ns", lambda _: None)
+    return request.param
 
 
 @pytest.fixture
@@ -59,11 +67,12 @@ def test_an_empty_directory_decides_the_owner_only_for_a_restore(tmp_path, is_ne
 
 
 @pytest.mark.parametrize("source", ["notes", "releases", "releases/1", "releases/1/app", "../other", "../other/key"])
-def test_an_earlier_file_or_folder_stays_roots_when_it_is_moved(root, source):
+def test_an_earlier_file_or_folder_stays_roots_when_it_is_moved(root, source, has_birth_times):
     for name in ("notes", "releases/1/app", "../other/key"):
         write(root / name)
     with ownership.kept(root):
-        write(root / "releases/1/unpacked")
+        if has_birth_times or source != "releases/1":  # the owner cannot give a directory of root another parent
+            write(root / "releases/1/unpacked")
         (root / source).rename(root / "moved")
         write(root / "new")
     assert owned_by_user(root) == {"new"}
@@ -85,11 +94,16 @@ def test_a_file_that_replaces_an_earlier_one_is_new(root):
     assert owned_by_user(root) == {"notes"}
 
 
-def test_a_file_system_without_creation_times_is_reported_if_a_file_has_appeared(root, monkeypatch):
-    monkeypatch.setattr(syscalls, "birth_time_ns", lambda _: None)
+def test_an_earlier_file_stays_roots_when_it_is_written(root):
     write(root / "notes")
     with ownership.kept(root):
-        (root / "notes").rename(root / "moved")
-    with pytest.raises(OSError, match=f"give the new files to user {USER}"), ownership.kept(root):
-        write(root / "new")
+        write(root / "notes")
     assert owned_by_user(root) == set()
+
+
+@pytest.mark.parametrize("error_s", [-3600, 3600])
+def test_the_file_system_may_have_another_clock_than_the_command(root, monkeypatch, error_s):
+    monkeypatch.setattr(time, "time_ns", lambda now=time.time_ns: now() + error_s * 10**9)
+    with ownership.kept(root):
+        write(root / "new")
+    assert owned_by_user(root) == {"new"}
