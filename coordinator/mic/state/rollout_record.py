@@ -146,6 +146,8 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
     """The offline servers that the migration does not wait for (`--strand`)."""
     back: bool = False
     """Whether the migration was aborted and is returning to the document that it started from."""
+    is_action_done: bool | None = None
+    """Whether `done` includes the step that copies the store. None until that step begins."""
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):

@@ -104,7 +104,7 @@ def _migration_summary(record: Record) -> records.LegacyMigration | None:
         state="paused" if _exceeds_legacy_format(record) and not record.migration.back else state,
         request=record.request,
         request_digest=record.request_digest,
-        **msgspec.structs.asdict(record.migration),
+        **{name: value for name, value in msgspec.structs.asdict(record.migration).items() if name != "is_action_done"},
     )
 
 

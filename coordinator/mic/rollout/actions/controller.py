@@ -2,9 +2,10 @@
 
 import msgspec
 
-from coordinator.config.migration import kinds
+from coordinator.config.migration import kinds, steps
 from coordinator.host import logs
 from coordinator.mic.config import prepare_status, returning, reverts, revision_traces
+from coordinator.mic.members import prepare
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context, rollout_history, tracks
 from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
@@ -32,14 +33,6 @@ AUTHOR = context.COORDINATOR
 """The author of revisions and audit entries that the coordinator creates on its own."""
 
 _LOG = logs.Log("mic")
-
-
-class _RunningMigrationAction:
-    """Remembers the id of a migration while this coordinator is running one of the migration's actions."""
-
-    migration = ""
-    finished: tuple[object, ...] = ()
-    """The migration and its progress after the last action that has finished."""
 
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
@@ -248,8 +241,9 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
         decision = decide.decide(record, observed, ctx.clock.monotonic())
         action = decision.step.action if isinstance(decision, decide.Migrate) else None
         if action is None:
-            if ctx.component(_RunningMigrationAction).migration == record.id and record.state is State.RUNNING:
-                await _record_action_done(ctx, record)  # the planner no longer proposes it, so it has finished
+            is_open = record.migration and record.migration.is_action_done is False and record.state is State.RUNNING
+            if is_open and (isinstance(observed.next_step, steps.Step) or await prepare.ready_move(ctx)):
+                await _record_action(ctx, record, is_done=True)  # the planner has seen its result first
             elif isinstance(decision, decide.Wait):
                 _publish_wait_reason(ctx, decision)
                 is_long = decision.code in {"operator", "window"} and not record.awaits_confirmation
@@ -257,7 +251,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
             else:
                 await commit_decision(ctx, record, decision, observed)
             return 0.0
-    return await _run_action(ctx, record.id, action)
+    return await _run_action(ctx, record, action)
 
 
 async def _record_already_failing(ctx: context.RequestContext, record: Record, observed: decide.Observed) -> None:
@@ -356,33 +350,27 @@ async def _as_author(ctx: context.RequestContext, record: Record) -> context.Cal
     return context.Caller(record.author, "staged rollout", base.Verb.APPLY, record.request, trace=cause)
 
 
-async def _run_action(ctx: context.RequestContext, migration: str, action: kinds.NonDocumentStep) -> float:
+async def _run_action(ctx: context.RequestContext, started: Record, action: kinds.NonDocumentStep) -> float:
     """Run an action of a migration. The write lock is not held during the action, so that other requests can
     continue.
     """
     if all(gate.text != action.text for gate in ctx.rollout_progress.waiting.gates):
         _publish_action_wait(ctx, action, "in progress")
-    if waits := await actions.ACTIONS[action.name](ctx, action.arguments):
-        ctx.component(_RunningMigrationAction).migration = migration
-        _publish_action_wait(ctx, action, "; ".join(waits))
-        return ACTION_POLL_S
+    waits = await actions.ACTIONS[action.name](ctx, action.arguments)
     async with ctx.write_lock:
-        record = ctx.state.latest_rollout.in_progress
-        if record is not None and record.id == migration:
-            is_repeated = ctx.component(_RunningMigrationAction).finished == (record.id, record.migration)
-            await _record_action_done(ctx, record)
-            return ACTION_POLL_S * is_repeated
-    return 0.0
+        if ctx.state.latest_rollout.in_progress == started:
+            await _record_action(ctx, started, is_done=not waits)
+            if waits:
+                _publish_action_wait(ctx, action, "; ".join(waits))
+    return ACTION_POLL_S
 
 
-async def _record_action_done(ctx: context.RequestContext, record: Record) -> None:
-    """Count an action as one step, even if it is repeated because a complete copy has fallen behind again."""
-    running = ctx.component(_RunningMigrationAction)
-    if running.finished != (record.id, record.migration):
-        txn, record = transaction.Transaction(ctx, None), rollout_record.after_migration_step(record)
-        txn.save(record)
+async def _record_action(ctx: context.RequestContext, record: Record, *, is_done: bool) -> None:
+    """Count an action as one step, even if it is repeated after a failover or because a copy has fallen behind."""
+    if record.migration is not None and record.migration.is_action_done not in {True, is_done}:
+        txn, record = transaction.Transaction(ctx, None), rollout_record.with_migration(record, is_action_done=is_done)
+        txn.save(rollout_record.after_migration_step(record) if is_done else record)
         await txn.commit()
-    running.migration, running.finished = "", (record.id, record.migration)
 
 
 def _publish_action_wait(ctx: context.RequestContext, action: kinds.NonDocumentStep, status: str) -> None:

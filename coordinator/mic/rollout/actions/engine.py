@@ -548,7 +548,7 @@ def _reversed_migration_record(
         txn.change_restart_policy(hold=objects.HeldServers(everyone=True))
     policy = _undo_policy(txn.ctx, record, txn.ctx.state.document)
     record = msgspec.structs.replace(record, state=State.RUNNING, policy=policy, steps=(), step=0, confirmation=None)
-    return rollout_record.with_migration(record, back=True, done=0, total=total, pause_after=0)
+    return rollout_record.with_migration(record, back=True, done=0, total=total, pause_after=0, is_action_done=None)
 
 
 async def _revert_in_steps(

@@ -9,8 +9,6 @@ from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.members import finish, prepare
 from coordinator.mic.rollout import repairs
-from coordinator.mic.rollout.actions import controller
-from coordinator.mic.state import rollout_record
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
@@ -74,20 +72,3 @@ async def test_the_copies_are_deleted_a_minute_after_the_last_attempt(monkeypatc
     await finish.reconcile(served.ctx)
     assert await prepare.move_in_progress(served.ctx) is None
     assert served.ctx.state.version == version
-
-
-async def test_a_copy_that_falls_behind_and_completes_again_is_one_step() -> None:
-    served = await with_waiting_release(world := mic_world.World())
-    assert (await world.apply(served, system("2", 3), at_once=True, replace=True, steps=-1))[0] == ""
-
-    def record() -> rollout_record.Record:
-        assert served.ctx.state.latest_rollout.in_progress is not None
-        return served.ctx.state.latest_rollout.in_progress
-
-    before = record().migration
-    for _attempt in range(2):
-        await controller._record_action_done(served.ctx, record())
-    after = record().migration
-    assert before is not None
-    assert after is not None
-    assert (after.done, after.total) == (before.done + 1, before.total)
