@@ -1,12 +1,16 @@
 """What becomes of a move of the store that is given up: every server that has copied something drops it, also later."""
 
+import msgspec
 import pytest
 
 from coordinator import names
 from coordinator.mic import service
 from coordinator.mic.members import finish, prepare
+from coordinator.mic.problems import of_system
+from coordinator.mic.state import keys, moves
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
+from coordinator.store import commands, membership, port
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -77,3 +81,31 @@ async def test_a_return_to_the_present_members_discards_the_prepared_move() -> N
     await prepare.prepare(one.ctx, {N1: "10.2.0.11"})
     assert await prepare.prepare(one.ctx, {mic_world.C1: "10.1.0.11"}) == ()
     assert await prepare.move_in_progress(one.ctx) is None
+
+
+async def test_the_problem_about_a_lagging_member_names_its_server() -> None:
+    one = await cluster()
+    member = membership.MemberId("0123456789abcdef", one.servers["n1"], "10.2.0.11").member
+    status = msgspec.structs.replace(await one.ctx.store.status(), members=(port.MemberStatus(member, silent_s=60.0),))
+    causes = {problem.id: problem.cause for problem in of_system.find_problems(one.ctx, status)}
+    assert causes["store/members"].endswith(": n1")
+
+
+async def test_a_former_member_that_is_offline_is_a_problem_until_it_has_deleted_the_store(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def commands_after_cleanup() -> list[str]:
+        for _check in range(2):
+            await finish.reconcile(one.ctx)
+        return [problem.command for problem in of_system.find_problems(one.ctx, None) if problem.id == "store/move"]
+
+    monkeypatch.setattr(finish, "LATE_S", 0.0)
+    one = await cluster()
+    member = membership.MemberId("0123456789abcdef", mic_world.FIRST, "10.1.0.11").member
+    move = moves.StoreMove((member,), (one.servers["n1"],), decided=True)
+    await one.ctx.store.commit(commands.Txn(success=(commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)))
+    one.tree.leave(one.servers["n1"])
+    assert await commands_after_cleanup() == ["tiercast server expel n1"]
+    one.tree.connect(one.servers["n1"])
+    one.tree.ack(one.servers["n1"])
+    assert await commands_after_cleanup() == []
