@@ -62,3 +62,9 @@ def test_the_hints_lead_to_a_complete_cluster_after_two_procedures_have_overlapp
 def test_each_urgent_repair_passes_a_release(release, applications):
     steps = (f"repair_during_release procedure={one}" for one in procedures.REPAIRS)
     expect_promises_to_hold(*(during_release(release, step, applications=applications) for step in steps))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("applications", [0, 1])
+def test_a_release_keeps_its_window_through_the_loss_of_a_majority(applications):
+    expect_promises_to_hold(during_release("window", "recover_during_release", applications=applications))

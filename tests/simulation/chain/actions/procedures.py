@@ -214,6 +214,23 @@ class Operator:
 
         self.apply(edit)
 
+    def recover(self):
+        """The majority is lost, so the first coordinator continues alone, and the others are removed."""
+        first, *others = coordinators(self.world.document)
+        for name in others:
+            self.lose(name)
+        server = self.world.servers[first]
+        has_returned = self.world.disturb("stop", server, 1000)
+        server.stop()
+        server.tiercast("store", "recover", "--yes", must=True)
+        server.enable()
+        has_returned()
+        self.world.await_coordinator()
+        self.options += f" --strand {','.join(others)}"
+        self.shrink()
+        for name in others:
+            self.do(functools.partial(self._revoke, name))
+
     def rejoin(self, moment=""):
         server = self.world.servers[self.subject]
 
@@ -367,3 +384,15 @@ def repair_during_release(world, procedure):
     operator.finish(waits_for_rollout=False)
     if (after := releases()) != before or not before[0]:
         raise BrokenPromiseError("P7", f"the repair has disturbed the release: {before} has become {after}")
+
+
+@registry.action(weight=0)
+def recover_during_release(world):
+    """The majority is lost while a release waits for its window. No shop restarts during the recovery."""
+    before, operator = len(world.records.runs), Operator(world, "--urgent")
+    operator.recover()
+    operator.finish(waits_for_rollout=False)
+    if len(world.records.runs) != before:
+        raise BrokenPromiseError("P7", "the recovery has restarted a shop outside its window")
+    world.apply(lambda _document: None, "--now")  # the end of a story aborts a rollout, and with it the removal
+    world.wait(3 * ROUND_S)
