@@ -160,8 +160,8 @@ def test_the_timeout_of_a_lock_applies_at_a_frozen_coordinator(system, outage, p
 def test_calls_with_short_timeouts_leave_a_frozen_direct_connection(system, outage, monkeypatch):
     client, allow_wait, received = system.client(), runtimes.allow_wait, []
 
-    def reach_the_limit_once_the_request_has_arrived(runtime, *wait):
-        step_s = allow_wait(runtime, *wait)
+    def reach_the_limit_once_the_request_has_arrived(runtime, wait_s, _wake=None):
+        step_s = allow_wait(runtime, wait_s)  # in short steps, so that the new limit is noticed
         if received and isinstance(runtime, runtimes.Limited):
             runtime.deadline = 0.0
         return step_s
