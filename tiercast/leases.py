@@ -363,8 +363,10 @@ class Lock:
         queue, wait briefly before returning False.
         """
         try:
-            if (self._lease is None or not self._lease.alive) and not await self._join(api):
-                return False
+            if self._lease is None or not self._lease.alive:
+                is_alone = await self._join(api)
+                if self._lease is None or is_alone:
+                    return self._lease is not None and self._lease.alive
             up_to_own, revision = await key_requests.read_queue(api.send, self._name, self.revision + 1)
             queued = [item for item in up_to_own if item.create_revision < self.revision]
             wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
@@ -419,22 +421,26 @@ class Lock:
         return None if answer is None else answer.as_(kv.Turn).first
 
     async def _join(self, api: transport.Transport) -> bool:
-        """Join the lock's queue. Return False if an outage has outlasted the new lease."""
+        """Join the lock's queue, unless an outage outlasts the new lease. Return True if the queue was empty."""
         await self.leave(api.runtime)
         lease = await Lease.grant(api, self._ttl_s, in_foreground=self._in_foreground)
         self.key = key_requests.queue_key(self._name, lease.id, self._limit)
         try:
             request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
-            self.revision = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done).revision
+            queue = key_requests.to_base64(key_requests.lock_queue_prefix(self._name).encode())
+            operations = (*request.success, kv.Operation(op="get", key=queue, prefix=True, limit=1))
+            request = msgspec.structs.replace(request, success=operations)
+            done = (await api.submit(f"{key_requests.KV}/txn", request)).as_(kv.Done)
         except BaseException as error:
             with contextlib.suppress(runtimes.Interrupted):  # a thread continues
                 await lease.end(api.runtime)
             if isinstance(error, errors.NotFoundError):
                 return False
             raise
+        self._lease, self.revision = lease, done.revision
         lease.guard(self.key, self.revision)
-        self._lease = lease
-        return True
+        found = [item.create_revision for one in done.responses if not one.more for item in one.items]
+        return found == [self.revision] and not done.repeated
 
     def release(self) -> None:
         """Release the lock if this client holds it, or stop waiting for the lock otherwise."""

@@ -109,6 +109,11 @@ def apply(state: State, command: commands.Command | None) -> tuple[State, Result
     return _STEPS[type(command)](state, command)
 
 
+def next_id(state: State) -> int:
+    """Return the id of the lease that a grant creates in this state."""
+    return state.counter + 1
+
+
 def id_key(number: int) -> bytes:
     """Encode a lease or session id as a key. Every integer is accepted, so that no command can make `apply` fail."""
     return (number & _ID_MASK).to_bytes(8, "big")
@@ -357,7 +362,7 @@ def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:
         return state, OVERRULED
     if not 0 < command.ttl_s < float("inf"):
         return state, Rejected("malformed", "the time to live of a lease must be positive and finite")
-    number = state.counter + 1
+    number = next_id(state)
     leases = state.leases.put(id_key(number), Lease(command.ttl_s))
     return msgspec.structs.replace(state, counter=number, leases=leases), Applied(number)
 

@@ -178,8 +178,8 @@ class Lineage(Protocol):
 
 @runtime_checkable
 class Replicated(Protocol):
-    """The additional interface of a store that runs one of its Raft members in this process. The methods
-    never wait for another member.
+    """The additional interface of a store that runs one of its Raft members in this process. Only the
+    coroutine waits for another member.
     """
 
     @property
@@ -215,6 +215,14 @@ class Replicated(Protocol):
         perhaps at once, and must not raise. If the transaction has had no effect, for example because this member is
         not the leader, the result has the revision 0. If the outcome is unknown, the result is None, and the
         transaction is never applied after a later one.
+        """
+        ...
+
+    async def try_grant(
+        self, ttl_s: float, guard: commands.Guard, put: Callable[[int], commands.Put]
+    ) -> tuple[int, int] | None:
+        """Make one attempt to grant a lease and to attach a key to it, with a single sync. `put` gets the lease's id.
+        Return that id and the key's revision. After the result None, the lease and its key may exist until they expire.
         """
         ...
 

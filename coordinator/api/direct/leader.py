@@ -21,7 +21,7 @@ VERBS: Final = frozenset(
 )
 """The operations of the route table that a direct connection offers. Every web role offers them too."""
 assert all(routes.BY_VERB[verb].path.startswith(routes.KV) for verb in VERBS)
-_ORDERED: Final = frozenset({_V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_REVOKE})
+_ORDERED: Final = frozenset({_V.KV_PUT, _V.KV_DELETE, _V.KV_TXN, _V.KV_GRANT, _V.KV_REVOKE})
 """The operations that succeed only through a command that is conditional on the coordinator's term."""
 _COUNTED: Final = VERBS | {frames.STREAM, frames.TURN}
 

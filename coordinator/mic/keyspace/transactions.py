@@ -408,11 +408,21 @@ class Keyspace:
         guard = () if self.external else (self._leadership.guard,)
         return await self._await_as_leader(self.store.grant(ttl_s, guard))
 
+    async def grant_with_record(self, ttl_s: float, record: Callable[[int], commands.Put]) -> tuple[int, int]:
+        """Like `grant`, but also write the lease's record. Return the lease and the record's revision."""
+        if self.replica is not None and self.store.level >= commands.GUARDED and self._leadership.left_s:
+            now = self._clock.monotonic()
+            if granted := await self.replica.try_grant(ttl_s, (self._leadership.guard,), record):
+                self._committed_at = now
+                return granted
+        lease = await self.grant(ttl_s)
+        return lease, (await self.commit(Branches(success=(record(lease),)))).revision
+
     def known_lease(self, lease: int) -> records.UserLease | None:
-        """Return a record of a user's lease if that spares a request to etcd. The lease may have just ended, so the
+        """Return a record of a user's lease if that spares a read from a quorum. The lease may have just ended, so the
         caller's next command must fail in that case.
         """
-        return self.leases.record(lease) if self.external else None
+        return self.leases.record(lease) if self.external or self.confirmed_replica else None
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is

@@ -32,9 +32,8 @@ async def grant(ctx: context.RequestContext, caller: context.Caller, request: kv
     with space.ceilings.leases.hold(caller.name):
         record = records.UserLease(request.ttl_s, caller.name, key_leases.scopes(caller))
         record = await lease_upkeep.stamp(ctx, space, record)
-        lease = await space.grant(request.ttl_s)
-        result = await space.commit(transactions.Branches(success=(lease_upkeep.put_record(lease, record),)))
-    space.leases.add(lease, record, result.revision, ctx.clock.monotonic())
+        lease, revision = await space.grant_with_record(request.ttl_s, lambda new: lease_upkeep.put_record(new, record))
+    space.leases.add(lease, record, revision, ctx.clock.monotonic())
     return kv_types.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
 
 

@@ -144,6 +144,11 @@ class Member:
     def is_running(self) -> bool:
         return not self._closing
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether every command so far has been applied, and the main loop has no work."""
+        return self._sleep is not None and not self._sleep.done() and self.applied_index == self.core.log.last_index
+
     # Called by other parts.
 
     def attach(self, links: Links, on_leader_changed: Callable[[], None], catch_up: Callable[[], None]) -> None:

@@ -85,6 +85,18 @@ class RaftStore:
     def submit(self, txn: commands.Txn, on_finished: Callable[[port.TxnResult | None], None]) -> None:
         self._member.submit(pending.Submission(commands.encode(txn), on_finished))
 
+    async def try_grant(
+        self, ttl_s: float, guard: commands.Guard, put: Callable[[int], commands.Put]
+    ) -> tuple[int, int] | None:
+        if not self._member.is_settled:
+            return None
+        # The grant directly follows the applied state in the log, so its id is certain. The put is never repeated.
+        lease, results = mvcc.next_id(self._state), asyncio.Queue[port.TxnResult | None]()
+        self._member.submit(pending.Submission(commands.encode(commands.LeaseGrant(ttl_s, guard)), None))
+        self.submit(commands.Txn(guard, (put(lease),)), results.put_nowait)
+        result = await results.get()
+        return (lease, result.revision) if result is not None and result.succeeded else None
+
     def has_failed(self, server: names.ServerId) -> bool:
         parsed_ids = (membership.parse_member(name) for name in self.member_ids)
         members = [parsed.member for parsed in parsed_ids if parsed is not None and parsed.server == server]
