@@ -81,6 +81,13 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     help="Measure the restart of one member with this many keys instead, and compare it with etcd.",
 )
 @click.option(
+    "--memory",
+    "memory_percent",
+    type=click.IntRange(1, 100),
+    metavar="PERCENT",
+    help="Measure one member's memory instead, with this share of 1,900 large and of 450,000 small values.",
+)
+@click.option(
     "--import",
     "import_keys",
     type=click.IntRange(1, 30_000),
@@ -140,7 +147,7 @@ def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
     published: bool, servers: int, sites: int, failovers: int, compares_clients: bool = False,
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
-    restart_keys: int | None = None, import_keys: int | None = None,
+    restart_keys: int | None = None, import_keys: int | None = None, memory_percent: int | None = None,
     stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
@@ -159,8 +166,8 @@ def kv(  # noqa: PLR0913 one for each option
             result = [one for store in stores for one in runner.run(settings.measure_idle(idle_programs, store))]
         elif import_keys:
             result = runner.run(importing.measure(import_keys))
-        elif restart_keys:
-            result = runner.run(_restarts(restart_keys))
+        elif restart_keys or memory_percent:
+            result = runner.run(_single_members(restart_keys, memory_percent or 0))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
             result += [] if local_only else runner.run(_failovers(wanted, failovers))
@@ -206,13 +213,13 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
     return result
 
 
-async def _restarts(keys: int) -> list[measures.Measure]:
+async def _single_members(restart_keys: int | None, memory_percent: int) -> list[measures.Measure]:
     systems.check_extra()
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
-    from bench.kv import restart  # noqa: PLC0415 it needs an extra
+    from bench.kv import memory, restart  # noqa: PLC0415 they need an extra
 
-    return await restart.measure(keys)
+    return await (restart.measure(restart_keys) if restart_keys else memory.measure(memory_percent / 100))
 
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:

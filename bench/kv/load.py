@@ -61,6 +61,11 @@ def rss_bytes(pids: Sequence[int]) -> int:
     return sum(int(words.split()[1]) * _PAGE for words in _read(pids, "statm"))
 
 
+def anonymous_bytes(pids: Sequence[int]) -> int:
+    """Return the resident memory of these processes without its file pages."""
+    return sum((int(sizes[1]) - int(sizes[2])) * _PAGE for sizes in map(str.split, _read(pids, "statm")))
+
+
 def _read(pids: Sequence[int], name: str) -> Iterator[str]:
     for pid in pids:
         with contextlib.suppress(OSError):
