@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.store import commands, image, mvcc
-from coordinator.store.backends.raft import catching_up, commit_notes, core, log, messages
+from coordinator.store.backends.raft import announcements, catching_up, commit_notes, core, log, messages
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot, transfer
 from tests.support import store_disk
 
@@ -86,6 +86,7 @@ class Node:
         self.proposals: dict[int, bytes] = {}
         self.waiting: dict[int, tuple[int, bytes]] = {}
         self.reads: dict[int, Read] = {}
+        self.delayed: dict[str, messages.AppendEntries] = {}
         self.core.start(self.clock)
         self.set_timer()
 
@@ -105,6 +106,23 @@ class Node:
     def send(self, to: str, message: messages.Message) -> None:
         self.world.send(self.name, to, message)
 
+    def send_or_delay(self, output: messages.Send) -> None:
+        """Delay and combine messages as `announcements.Sender` does."""
+        message = output.message
+        if (earlier := self.delayed.pop(output.to, None)) is not None:
+            if (combined := announcements.combine(earlier, output)) is None:
+                self.send(output.to, earlier)
+            message = combined or message
+        if output.may_wait:
+            self.delayed[output.to] = message
+            self.world.after(announcements.DELAY_S, functools.partial(self.send_delayed, output.to))
+        else:
+            self.send(output.to, message)
+
+    def send_delayed(self, to: str) -> None:
+        if self.up and to in self.delayed:
+            self.send(to, self.delayed.pop(to))
+
     def crash(self) -> None:
         self.up = False
         self.world.fault_times.append(self.world.now)
@@ -121,7 +139,7 @@ class Node:
         outputs = self.core.handle(messages.Read(ticket), self.clock)
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
-                self.send(output.to, output.message)
+                self.send_or_delay(output)
         self.perform(outputs)
 
     def process_inputs(self) -> None:
@@ -138,7 +156,7 @@ class Node:
         outputs = [o for event in inbox for o in self.core.handle(event, self.clock)]
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
-                self.send(output.to, output.message)
+                self.send_or_delay(output)
         written = [o for o in outputs if isinstance(o, messages.Persist)]
         for persist in written:
             self.opened.writer.append(persist.term, persist.vote, persist.cut, persist.entries)
@@ -177,8 +195,8 @@ class Node:
     def perform(self, outputs: Sequence[messages.Output]) -> None:  # noqa: C901 one line per kind of output
         for output in outputs:
             match output:
-                case messages.Send(to, message, False):
-                    self.send(to, message)
+                case messages.Send(early=False):
+                    self.send_or_delay(output)
                 case messages.SendChunk(to):
                     chunk = self.outgoing.read_chunk(output)
                     if chunk is not None:

@@ -223,6 +223,9 @@ class Core:
         is_up_to_date = is_up_to_date and (self.may_vote or covers_lost_entries)
         if request.pre:
             granted = request.term > self.term and is_up_to_date
+            is_ready = self.raft_state is RaftState.FOLLOWER and not (self.full or self.defers_elections)
+            if is_ready and request.term > self.term and not granted:
+                self.deadline = now  # the leader is gone for both members, and only this one has all of its entries
             response = messages.VoteResponse(request.term if granted else self.term, granted, pre=True)
             return [messages.Send(sender, response)]
         outputs = self._become_follower(request.term, None, now) if request.term > self.term else []

@@ -26,6 +26,7 @@ from coordinator.support import renamed_fields
 APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then share one sync on the follower
 APPEND_ENTRIES: Final = 512
 MAX_IN_FLIGHT: Final = 8  # limit on in-flight appends per follower, which bounds a slow follower's queue
+WAITING_BYTES: Final = 32 * 1024  # a larger append gains little from being combined with others
 STALLED_HEARTBEATS: Final = 20  # in-flight appends count as lost after this many unanswered heartbeats
 CATCH_UP_PAUSE_S: Final = 30.0  # a slow disk or a restart can silence a follower for this long
 ENTRY_MEMORY_BYTES: Final = 200  # an estimate of what an entry needs in addition to its data
@@ -106,6 +107,11 @@ class LeaderState:
         """The followers that were the first to confirm that round. The next heartbeat to every follower empties the
         list.
         """
+        self._first_to_store: list[str] = []
+        """The followers that were the first to store an entry after the last heartbeat, up to a majority. No commit
+        needs the other followers, so their appends may wait.
+        """
+        self._heartbeat_index = 0
         self.others = {member: Progress(raft_log.last.index + 1, now) for member in others}
         self.members_with_summary: Collection[str] = ()
         """The members whose version understands the `LostEntriesNotice` message, which tells a member that it has lost
@@ -185,7 +191,7 @@ class LeaderState:
         """
         if self._barriers and self._round == self._confirmed_round:
             self._open_round = self._round = self._round + 1
-        self._fastest = []
+        self._fastest, self._first_to_store, self._heartbeat_index = [], [], self._log.last_index
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
             progress.stalled_heartbeats += 1
@@ -296,6 +302,8 @@ class LeaderState:
             progress.loss_check_round = 0
             if response.index > progress.match:
                 progress.match = response.index
+                if response.index > self._heartbeat_index and member not in self._first_to_store:
+                    self._first_to_store = [*self._first_to_store, member][: self._majority_size - 1]
                 progress.stalled_heartbeats = 0
                 progress.in_flight = max(progress.in_flight - 1, 0)
                 if progress.match >= progress.next - 1:
@@ -439,9 +447,11 @@ class LeaderState:
             return [messages.SendChunk(member, self._term, 0, None)]
         entries = self._log.batch(progress.next, APPEND_BYTES, APPEND_ENTRIES)
         prev = log.Position(progress.next - 1, prev_term)
+        size_bytes = sum(map(len, map(_DATA, entries)))
         # A large entry counts as many small appends, which limits the bytes that are pending.
-        progress.in_flight += 1 + sum(map(len, map(_DATA, entries))) // APPEND_BYTES
+        progress.in_flight += 1 + size_bytes // APPEND_BYTES
         progress.next = entries[-1].index + 1
         progress.commit_sent = max(progress.commit_sent, min(commit, progress.next - 1))
         message = messages.AppendEntries(self._term, prev, entries, commit, self._round)
-        return [messages.Send(member, message, early=True)]
+        is_spare = len(self._first_to_store) == self._majority_size - 1 and member not in self._first_to_store
+        return [messages.Send(member, message, early=True, may_wait=is_spare and size_bytes <= WAITING_BYTES)]

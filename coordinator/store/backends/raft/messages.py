@@ -300,7 +300,7 @@ class Send(msgspec.Struct, frozen=True):
     message: Message
     early: bool = False
     may_wait: bool = False
-    """Whether the message only announces the commit index, so that the next `AppendEntries` can replace it."""
+    """Whether no commit waits for this `AppendEntries`, so that it can be combined with the next one."""
 
 
 class SendChunk(msgspec.Struct, frozen=True):

@@ -361,3 +361,32 @@ def test_leader_keeps_the_entries_that_a_follower_needs_after_a_snapshot(
         receive(node, THREE, messages.AppendResponse(node.term, success=True, index=match, round=0), 9.0)
     node.handle(messages.Snapshotted(9, catch_up_bytes), 9.0 + silent_s)
     assert node.log.prev.index == compacted
+
+
+@pytest.mark.parametrize("members", [(ONE, TWO, THREE), (ONE, TWO, THREE, FOUR, FIVE)])
+def test_appends_may_wait_for_the_slower_followers_until_the_next_heartbeat(members: tuple[str, ...]) -> None:
+    node, order = leader(members=members), members[:0:-1]
+
+    def propose(data: bytes = b"small") -> set[str]:
+        outputs = node.handle(messages.Propose(((1, data),)), 9.0)
+        for other in order:
+            receive(node, other, messages.AppendResponse(node.term, True, node.log.last_index, 0), 9.0)
+        return {one.to for one in outputs if isinstance(one, messages.Send) and one.may_wait}
+
+    propose()
+    assert propose() == set(order[len(members) // 2 :])
+    assert not propose(bytes(leadership.WAITING_BYTES + 1))
+    node.handle(messages.Tick(), 9.0 + 2 * core.HEARTBEAT_S)
+    order = members[1:]
+    assert not propose()
+    assert propose() == set(order[len(members) // 2 :])
+
+
+@pytest.mark.parametrize(("last", "now", "is_due"), [(1, 1.0, True), (2, 1.0, False), (1, 0.5, False)])
+def test_a_follower_stands_at_once_if_a_member_with_a_shorter_log_has_also_lost_the_leader(
+    last: int, now: float, is_due: bool
+) -> None:
+    follower = member()
+    receive(follower, TWO, append(1, (0, 0), 1, 1))
+    receive(follower, THREE, messages.VoteRequest(2, log.Position(last, 1), pre=True), now)
+    assert bool(sent(follower.handle(messages.Tick(), now))) == is_due
