@@ -30,6 +30,7 @@ CALLS = 128  # in progress on one connection, without streams and waits
 CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls
 WAITS = 2 * limits.KV_WATCHES  # on one connection, including those that the account's limit has yet to refuse
 WAIT_BYTES = 16 * 1024  # of the request for a stream or a wait, which names at most two keys
+FRAMES = 16  # handled in one iteration, so that the store replicates the first writes of a burst while others are read
 CLOSE_S = 2.0  # for the client to read the reason
 SHORTCUT_BYTES = 64 * 1024  # of a request that may be executed without a task
 RECEIPT_S = 1.0  # between the `Pong` frames that confirm the parts of a slowly arriving request
@@ -161,7 +162,7 @@ class Session(asyncio.Protocol):
     def _read_frames(self) -> None:
         """Handle the received frames, as far as the connection's limits and its share of this iteration allow."""
         try:
-            for _ in range(outgoing.TURNS):
+            for _ in range(FRAMES):
                 if self.is_closed or self._is_full():
                     break
                 if (frame := self._parser.take()) is None:
