@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import pathlib
+import re
 import statistics
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -25,6 +26,7 @@ WATCHERS = 16  # half of the long polls that one WS allows
 SEEN_S = 60.0
 TURN_S = 1.0  # the kernel reports CPU time in steps of 10 ms
 _TICKS = os.sysconf("SC_CLK_TCK")
+_ANONYMOUS = re.compile(r"Pss_Anon: +(\d+) kB")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -62,8 +64,8 @@ def rss_bytes(pids: Sequence[int]) -> int:
 
 
 def anonymous_bytes(pids: Sequence[int]) -> int:
-    """Return the resident memory of these processes without its file pages."""
-    return sum((int(sizes[1]) - int(sizes[2])) * _PAGE for sizes in map(str.split, _read(pids, "statm")))
+    """Return the memory of these processes without file pages. A page that they share counts once."""
+    return sum(int(size) * 1024 for text in _read(pids, "smaps_rollup") for size in _ANONYMOUS.findall(text))
 
 
 def _read(pids: Sequence[int], name: str) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Measures the memory that one member needs for large values and for many small ones.
 
-A figure is the resident memory without file pages, which the kernel can drop. For Tiercast, it is the sum of the server
-agent and all worker processes, so the pages that they share count once for each process.
+A figure is the resident memory without file pages, which the kernel can drop. For Tiercast, it is that of the whole server:
+the agent and all worker processes.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ LOADS = ((1_900, 100 * 1024), (450_000, len(load.VALUE)))
 """The number of values and the size of each, with which the quota is nearly full."""
 OVERWRITES = 2
 SETTLE_S = 2.0  # for a snapshot that is being written
-SAMPLE_S = 0.05
+SAMPLE_S = 0.1
 MIB = 1024 * 1024
 
 
