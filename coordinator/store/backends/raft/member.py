@@ -49,6 +49,7 @@ SNAPSHOT_BYTES: Final = 32 * 1024 * 1024
 LOG_SHARE: Final = 0.25
 SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup
 REPLAY_ENTRIES: Final = 1_000  # applied without a pause, which takes some tens of milliseconds
+DROP_ENTRIES: Final = 16  # a single member removes applied entries from its memory in steps of this size
 KEEP_ENTRIES = 2_000  # entries retained for slow followers, so that they need no snapshot
 KEEP_BYTES: Final = 8 * 1024 * 1024  # size limit of the retained entries, which are kept in memory
 KEEP_FOR_COPY_BYTES: Final = 64 * 1024 * 1024  # a copy of the store starts again if the entries after it are gone
@@ -541,6 +542,8 @@ class Member:
     # Snapshots.
 
     def _consider_snapshot(self) -> None:
+        if self.alone and not self.core.log.min_retained_entries and self.machine.before_upgrade is None:
+            self.core.log.compact(self.applied_index // DROP_ENTRIES * DROP_ENTRIES)  # no follower can need them
         logged, size = self._logged_bytes, self.state.size_bytes
         overwritten = logged - (size - self._snapshot_size_bytes)
         is_large = logged >= SNAPSHOT_BYTES and logged + overwritten >= size * LOG_SHARE
