@@ -22,10 +22,14 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_what_old_disks_have_lost_is_noticed(seed: int) -> None:
-    worlds = [lived(WORLDS * seed + number) for number in range(WORLDS)]
-    for world in worlds:
+    has_loss = False
+    for number in range(20 * WORLDS):  # about one world in fifteen loses something
+        world = lived(WORLDS * seed + number)
         world.check_witnesses()
-    assert any(world.lost() for world in worlds), "without a loss this shows nothing"
+        has_loss = has_loss or bool(world.lost())
+        if has_loss and number >= WORLDS - 1:
+            break
+    assert has_loss, "without a loss this shows nothing"
 
 
 @pytest.mark.parametrize(
