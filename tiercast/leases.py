@@ -399,19 +399,17 @@ class Lock:
         queue, wait briefly before returning False.
         """
         try:
-            if self._lease is None or not self._lease.alive:
-                is_alone = await self._join(api)
-                if self._lease is None or is_alone:
-                    return self._lease is not None and self._lease.alive
+            is_alone = (self._lease is None or not self._lease.alive) and await self._join(api)
+            if (lease := self._lease) is None or is_alone:
+                return lease is not None and lease.alive
             up_to_own, revision = await key_requests.read_queue(api.send, self._name, self.revision + 1)
             queued = [item for item in up_to_own if item.create_revision < self.revision]
             wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
             is_turn = key_requests.is_turn(self._name, queued, self._limit)
             self._on_queue([] if is_turn else queued)
             if is_turn:
-                own = (self.revision, self._lease and self._lease.id)
-                if any((item.create_revision, item.lease) == own for item in up_to_own):
-                    return self._lease is not None and self._lease.alive
+                if any((item.create_revision, item.lease) == (self.revision, lease.id) for item in up_to_own):
+                    return lease.alive
                 await self.leave(api.runtime)
             elif self._limit > 1:
                 until = _now() + wait_s
@@ -423,7 +421,7 @@ class Lock:
                 if is_first is None:
                     await key_requests.wait_for_turn(api.send, queued, revision, wait_s)
                 elif is_first:
-                    return self._lease is not None and self._lease.alive
+                    return lease.alive
         except errors.TiercastError as error:
             self._on_error(error)
             if not transport.is_temporary(error) or _now() + transport.PAUSE_S >= deadline:
