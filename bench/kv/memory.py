@@ -1,7 +1,7 @@
 """Measures the memory that one member needs for large values and for many small ones.
 
-A figure is the resident memory without file pages, which the kernel can drop. For Tiercast, it is that of the whole server:
-the agent and all worker processes.
+A figure is the resident memory without file pages, which the kernel can drop. For Tiercast, it is that of the whole
+server: the agent and all worker processes.
 """
 
 import asyncio

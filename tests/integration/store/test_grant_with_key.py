@@ -1,6 +1,6 @@
 """A grant and the put of its first key share one sync, although the put must name the lease before it exists."""
 
-import asyncio  # noqa: TID251 the backends are asyncio's
+import asyncio
 import random
 
 import pytest
