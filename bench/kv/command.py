@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from bench import machine, measures, showing
-from bench.kv import fan_out, importing, load, local, python_client, render, settings, systems
+from bench.kv import fan_out, idle_reports, importing, load, local, python_client, render, settings, systems
 from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator.cli.output import printing
@@ -163,7 +163,7 @@ def kv(  # noqa: PLR0913 one for each option
         elif programs:
             result = runner.run(settings.measure_change(programs, changes))
         elif idle_programs:
-            result = [one for store in stores for one in runner.run(settings.measure_idle(idle_programs, store))]
+            result = [one for store in stores for one in runner.run(idle_reports.measure(idle_programs, store))]
         elif import_keys:
             result = runner.run(importing.measure(import_keys))
         elif restart_keys or memory_percent:

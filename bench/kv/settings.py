@@ -1,4 +1,4 @@
-"""Measures the acknowledgements of settings: the time from a write to the last one, and their cost when idle.
+"""Measures the acknowledgements of settings: the time from a write to the last one.
 
 Both systems have real Python clients, with one connection for each program and the same number of processes. They run
 one after the other, so that the idle work of one system's programs does not delay the other system.
@@ -6,11 +6,9 @@ one after the other, so that the idle work of one system's programs does not del
 
 import asyncio
 import contextlib
-import pathlib
 import shutil
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
@@ -21,18 +19,13 @@ from bench.kv import fan_out, load, settings_program, systems
 from bench.peers import client_group, etcd_clients
 from bench.propagation import programs
 from bench.store import etcd
-from coordinator.mic.kv import operations
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.connection import api_client, contexts, key_requests
 from tiercast.connection.portable import runtimes
 
 PER_PROCESS = 50  # programs that share one interpreter
-IDLE_PER_PROCESS = 250
 STARTING = 2  # processes at a time; a start alternates between the program and the coordinator
-SETTLE_S = 2.0
-LATE_S = 2.0  # a longer delay of the reports would understate their cost
-_OVERLOADED = "the machine is overloaded; use fewer programs"
 WARM_UP = 3  # changes
 PAUSE_S = 0.3  # between two changes
 _KEYS = {"price": "0", "currency": "EUR", "banner": "Sale", "checkout": "true", "pool_size": "20", "timeout_s": "1.5"}
@@ -54,7 +47,7 @@ class _EtcdAcks(etcd_clients.Watching):
         await self._acks.all()
 
 
-class _Operator:
+class Operator:
     """Changes a setting and waits for the programs, with the requests of `kv apply --wait`."""
 
     def __init__(self, running: cluster.World, count: int) -> None:
@@ -83,10 +76,10 @@ async def _programs(
     running: cluster.World, kind: str, count: int, port: int = 0
 ) -> AsyncIterator[list[programs.Program]]:
     """Run programs of one kind, and yield their processes."""
-    per_process, processes = IDLE_PER_PROCESS if kind == "idle" else PER_PROCESS, []
+    processes = []
     try:
-        for first in range(0, count, per_process):
-            size = min(per_process, count - first)
+        for first in range(0, count, PER_PROCESS):
+            size = min(PER_PROCESS, count - first)
             argv = (sys.executable, "-P", "-m", settings_program.__name__, kind, str(size), str(port))
             environment = {contexts.VARIABLE: str(running.context_file)}
             processes.append(await programs.start(kind, argv, running.root, environment))
@@ -128,7 +121,7 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
     subject = f"one change to {count} programs"
     async with systems.ours() as running:
-        operator = _Operator(running, count)
+        operator = Operator(running, count)
         with contextlib.closing(operator.client):
             for name, value in _KEYS.items():
                 operator.client.put(settings_program.FOLDER + name, value)
@@ -159,58 +152,3 @@ async def measure_change(count: int, changes: int) -> list[measures.Measure]:
         finally:
             await member.close()
     return result
-
-
-async def measure_idle(count: int, store: str) -> list[measures.Measure]:
-    """Return the share of one core that the coordinator's server needs for idle programs, for the same programs
-    without their reports, and the difference.
-    """
-    async with contextlib.AsyncExitStack() as stack:
-        options: tuple[str, ...] = ()
-        store_pids: list[int] = []
-        if store == "etcd":
-            member = etcd.Etcd(
-                pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1
-            )
-            stack.push_async_callback(member.close)
-            await member.start()
-            store_pids = member.pids
-            options = ("--store", f"etcd://{settings_program.HOST}:{member.port}/tiercast")
-        running = await stack.enter_async_context(systems.ours(*options))
-        operator = _Operator(running, count)
-        stack.enter_context(contextlib.closing(operator.client)).put(_PRICE, "0")
-        processes = await stack.enter_async_context(_programs(running, "idle", count))
-        operator.wait()
-        await asyncio.sleep(SETTLE_S)
-        servers, pids = cleanup.lasting_pids(running.directory("c1")), [process.pid for process in processes]
-        used, began = load.Used([*servers, *pids, *store_pids]), time.monotonic()
-        total, clients = await _idle_percent(servers, pids)
-        if max(one.age_s for one in operator.wait().readers) > readers.REPORT_S + LATE_S:
-            raise observe.UnseenError("the programs report too late", hint=_OVERLOADED)
-        await _stop_reports(processes, count)
-        await asyncio.sleep(SETTLE_S)
-        await asyncio.sleep((began - time.monotonic()) % operations.WAIT_S)  # so that as many empty batches are due
-        watches, _ = await _idle_percent(servers, pids)
-        await _stop_reports(processes, count)
-        values = {
-            "watches_cpu_percent": watches,
-            "settings_cpu_percent": total,
-            "reports_cpu_percent": total - watches,
-            "programs_cpu_percent": clients,
-        }
-        return fan_out.figures(f"tiercast, {count} idle programs, {store} store", values, used)
-
-
-async def _stop_reports(processes: Sequence[programs.Program], count: int) -> None:
-    """Also check that every program has kept its connection."""
-    connected = sum([(await process.ask({}))["programs"] for process in processes])
-    if connected != count:
-        raise observe.UnseenError(f"only {connected} of {count} programs have kept their connection", hint=_OVERLOADED)
-
-
-async def _idle_percent(*groups: Sequence[int]) -> list[float]:
-    """Return the CPU use of each group of processes during a time in which each program reports once."""
-    began, before = time.monotonic(), [fan_out.cpu_s(group) for group in groups]
-    await asyncio.sleep(readers.REPORT_S)
-    elapsed_s = time.monotonic() - began
-    return [100 * (fan_out.cpu_s(group) - start) / elapsed_s for group, start in zip(groups, before, strict=True)]

@@ -1,13 +1,11 @@
 """Runs many programs that follow one folder of settings, each with a client and a connection of its own.
 
 Usage: `python -m bench.kv.settings_program KIND COUNT PORT`, where PORT is that of etcd. The process prints a line when
-all its programs have their settings, and exits when its standard input closes. For each line of input, the programs of
-the kind `idle` stop their reports, and the process prints how many of them are still connected.
+all its programs have their settings, and exits when its standard input closes.
 """
 
 import asyncio
 import dataclasses
-import functools
 import importlib
 import os
 import random
@@ -20,9 +18,6 @@ import msgspec
 
 import tiercast
 from tiercast import direct
-from tiercast.api import kv
-from tiercast.connection import api_client, key_requests
-from tiercast.connection.portable import runtimes
 
 HOST = "127.0.0.1"
 FOLDER, ACKS = "shop/", "acks/"
@@ -52,34 +47,6 @@ async def _follow_settings(_port: int) -> object:
 def _channel(client: tiercast.Client) -> direct.Channel:
     assert client._api.channel is not None  # noqa: SLF001 the direct connection is not public
     return client._api.channel  # noqa: SLF001 as above
-
-
-@functools.cache
-def _endpoints() -> tuple[kv.Endpoint, ...]:
-    ask = api_client.Ask(path=f"{key_requests.KV}/endpoints")
-    return tiercast.Client()._api.call(ask).as_(kv.Endpoints).endpoints  # noqa: SLF001 as the client does
-
-
-class _Idle:
-    """A program that gets the coordinator's address from its process, and so never connects to the web role."""
-
-    def __init__(self) -> None:
-        channel = _channel(client := tiercast.Client())
-        channel._offered = _endpoints()  # noqa: SLF001 as for a standby
-        self._connection = runtimes.run(channel.connection(runtimes.BLOCKING, direct.DISCOVERY_S))
-        self._settings = client.settings(FOLDER, Shop)
-
-    @property
-    def is_connected(self) -> bool:
-        """Whether the program still has its first direct connection."""
-        return self._connection is not None and not self._connection.failure and self._settings.error is None
-
-    def stop_reports(self) -> None:
-        self._settings._process.get().reporter.close()  # noqa: SLF001 no program can turn its reports off
-
-
-async def _follow_idly(_port: int) -> object:
-    return _Idle()
 
 
 async def _follow_etcd(port: int) -> object:
@@ -125,24 +92,16 @@ def _decode(texts: dict[str, str], key: bytes, value: bytes) -> bytes:
     return b"%d" % msgspec.convert(texts, Shop, strict=False).price
 
 
-KINDS = {"settings": _follow_settings, "idle": _follow_idly, "etcd": _follow_etcd, "aetcd": _follow_etcd_in_loop}
-
-
-def _print_count(count: int) -> None:
-    sys.stdout.write(f'{{"programs": {count}}}\n')
-    sys.stdout.flush()
+KINDS = {"settings": _follow_settings, "etcd": _follow_etcd, "aetcd": _follow_etcd_in_loop}
 
 
 async def _run(kind: str, count: int, port: int) -> None:
     _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
     followers = [await KINDS[kind](port) for _ in range(count)]
-    idle = [one for one in followers if isinstance(one, _Idle)]
-    _print_count(len(followers))
-    while await asyncio.to_thread(sys.stdin.readline):
-        for program in idle:
-            program.stop_reports()
-        _print_count(sum(program.is_connected for program in idle))
+    sys.stdout.write(f'{{"programs": {len(followers)}}}\n')
+    sys.stdout.flush()
+    await asyncio.to_thread(sys.stdin.read)
     os._exit(0)  # closing hundreds of clients would take long
 
 

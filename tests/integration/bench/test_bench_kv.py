@@ -8,7 +8,7 @@ import time
 import pytest
 
 from bench import measures, saved
-from bench.kv import load, local, python_client, restart, systems
+from bench.kv import load, local, memory, python_client, restart, systems
 from tests.support import installation
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -100,6 +100,16 @@ def test_the_python_clients_are_compared_in_one_run() -> None:
 
 
 @pytest.mark.etcd
+def test_the_memory_of_both_systems_is_measured_in_each_phase(monkeypatch) -> None:
+    monkeypatch.setattr(memory, "LOADS", ((200, 100 * 1024),))
+    monkeypatch.setattr(memory, "SETTLE_S", 0.3)
+    found = {(one.case.partition(",")[0], one.figure): one.value for one in asyncio.run(memory.measure(1.0))}
+    assert len(found) == 10
+    for system in (systems.LISTENER, "etcd"):
+        assert found[system, "memory_filled_mib"] > found[system, "memory_empty_mib"] + 10
+
+
+@pytest.mark.etcd
 def test_both_systems_are_restarted_with_their_keys(monkeypatch) -> None:
     monkeypatch.setattr(restart, "ROUNDS", 1)
     monkeypatch.setattr(restart, "SETTLE_S", 0.0)
@@ -127,5 +137,5 @@ def test_the_cost_of_reports_is_the_difference_to_the_same_programs_without_them
     argv = (installation.command(), "bench", "kv", "--idle-settings", "3", "--store", "built-in", "-o", "json")
     found = saved.of(subprocess.check_output(argv, text=True).splitlines(), "kv").figures
     shares = {one.figure.removesuffix("_cpu_percent"): one.value for one in found}
-    assert min(shares["settings"], shares["watches"], shares["programs"]) > 0
+    assert min(shares["settings"], shares["watches"]) > 0
     assert shares["reports"] == pytest.approx(shares["settings"] - shares["watches"], abs=0.001)
