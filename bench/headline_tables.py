@@ -40,6 +40,13 @@ MEMORY = {
     "worker_private_bytes": "The part of a worker process that is not shared",
     "early_program_bytes": "Each program, with its share of a fork server that is still running",
 }
+MEMORY_PHASES = {
+    "empty": "Empty",
+    "filled": "Filled",
+    "filling_peak": "Peak while filling",
+    "overwriting_peak": "Peak while overwriting",
+    "restart_peak": "Peak during a restart",
+}
 CPU_TIMES = tuple(itertools.product(("put", "get"), {64: "64 clients", 1: "one client"}.items()))
 FAULTS = ("killed", "frozen", "unplugged", "paused for 3 s")
 
@@ -244,6 +251,18 @@ def _kv_restart(run: saved.Saved) -> Table:
     return table
 
 
+def _kv_memory(run: saved.Saved) -> Table:
+    table: list[Sequence[Cell]] = [("Values", "Memory", "Tiercast", "etcd", "Ratio")]
+    loads = dict.fromkeys(case.partition(", ")[2] for case in _list_cases(run, "memory_filled_mib"))
+    for values, (figure, title) in itertools.product(loads, MEMORY_PHASES.items()):
+        ours, theirs = (
+            _find(run, f"{system}*, {values}", f"memory_{figure}_mib", _with_unit("MiB"))
+            for system in ("tiercast", "etcd")
+        )
+        table.append((values, title, ours, theirs, _ratio(ours, theirs)))
+    return table
+
+
 def _client_time(run: saved.Saved, client: str, members: int, row: str, store: str = "") -> Figure | None:
     return _find(run, python_client.describe_case(client, members) + store, f"{row}_p50_ms", _FINE_MS)
 
@@ -311,6 +330,7 @@ TABLES: Mapping[str, Source] = {
     ),
     "kv": Source("kv", _kv, ("etcd",)),
     "kv-restart": Source("kv-restart", _kv_restart, ("etcd",)),
+    "kv-memory": Source("kv-memory", _kv_memory, ("etcd",)),
     "kv-import": Source("kv-import", _list_figure(("Import", "Time"), "import_s", _S)),
     "kv-python": Source("kv-python", _python_clients, ("etcd",)),
     "kv-python-etcd": Source("kv-python", functools.partial(_python_clients, store=", store in etcd"), ("etcd",)),

@@ -104,6 +104,12 @@ def save_every_section(tmp_path):
     shares = {"settings": 12.5, "watches": 10, "reports": 2.5}
     idle = [("tiercast, 9 idle programs, etcd store", f"{name}_cpu_percent", share) for name, share in shares.items()]
     save_chain(tmp_path, file="kv-settings-idle", figures=idle)
+    sizes = [
+        (f"{system}, 9 values of 1 B", f"memory_{phase}_mib", size)
+        for system, size in (("tiercast etcd listener", 30), ("etcd", 40))
+        for phase in headline_tables.MEMORY_PHASES
+    ]
+    save_chain(tmp_path, file="kv-memory", figures=sizes)
     clients = python_client.to_figures(
         "get", 3, {"tiercast": 0.0005, "etcd3": 0.002, python_client.FASTEST: 0.001}, 0.0
     )
@@ -121,6 +127,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     pages.append(pathlib.Path(shutil.copy(ROOT / "docs/how-to/etcd-store.md", tmp_path)))
     assert headline.update(tmp_path, pages) == []
     readme, manual = pages[0].read_text(), "".join(page.read_text() for page in pages[1:])
+    assert "| 9 values of 1 B | Filled | 30 MiB | 40 MiB | 0.75 |" in manual
     assert "| 9 idle programs, etcd store | 12.5% | 10.0% | 2.5% |" in manual
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
