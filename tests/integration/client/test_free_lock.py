@@ -1,15 +1,16 @@
-"""A client that finds a lock's queue empty needs no read of that queue."""
+"""A client that finds a lock's queue empty needs no read of that queue, and often no new thread."""
 
 import pytest
 
-from tests.support import direct_world
-from tiercast import errors
+from tests.support import conditions, direct_world
+from tiercast import errors, leases
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(params=[False, True], ids=["memory", "built-in"])
 def system(tmp_path, request):
+    leases._Keeper._sleeping.get().clear()
     with direct_world.running(tmp_path, built_in=request.param) as running:
         yield running
 
@@ -34,3 +35,27 @@ def test_an_older_key_blocks_the_lock_wherever_it_sorts(system, other):
     client.delete(other)
     with client.lock("lock", timeout=direct_world.WITHIN_S) as lock:
         assert lock.held
+
+
+def test_a_lock_is_renewed_by_the_thread_that_it_has_taken_over(system, monkeypatch):
+    monkeypatch.setattr(leases, "REUSE_S", 3600.0)  # the thread then sleeps until the first renewal
+    monkeypatch.setattr(leases, "SHORTEST_INTERVAL_S", 3.0)
+    client = system.client()
+    with client.lock("lock", ttl=9) as first:
+        thread = first._lease._thread
+        with client.lock("other", ttl=9) as other:
+            assert other._lease._thread is not thread
+    with client.lock("lock", ttl=9) as second:
+        until = second._lease._until
+        assert second._lease._thread is thread
+        conditions.until(lambda: second._lease._until > until)
+    conditions.until(lambda: not thread.is_alive())
+
+
+def test_a_short_lease_does_not_take_over_a_thread_that_would_wake_too_late(system, monkeypatch):
+    monkeypatch.setattr(leases, "REUSE_S", 4.0)
+    client = system.client()
+    with client.lease(600) as long:
+        pass
+    with client.lease(9) as short:
+        assert short._thread is not long._thread

@@ -322,3 +322,21 @@ async def test_a_lease_that_is_due_during_a_slow_sync_causes_no_busy_loop() -> N
         await conditions.eventually(lambda: running.member._timer is None, "the timer rests", within_s=15)
     await conditions.eventually(lambda: not running.member.state.leases)
     await running.member.close()
+
+
+async def test_a_single_member_keeps_no_applied_entries_in_memory_unless_its_store_is_being_copied() -> None:
+    disk = store_disk.FakeFiles()
+    running = Running(disk)
+    raft_log = running.member.core.log
+    for number in range(3 * member.DROP_ENTRIES):
+        await running.commit(number)
+    assert len(raft_log.entries) <= member.DROP_ENTRIES
+    raft_log.min_retained_entries = member.KEEP_ENTRIES
+    for number in range(3 * member.DROP_ENTRIES):
+        await running.commit(number)
+    assert len(raft_log.entries) >= 3 * member.DROP_ENTRIES
+    await running.member.close()
+    restarted = Running(disk).member
+    await restarted.barrier_with_leader()
+    assert restarted.state.revision == 6 * member.DROP_ENTRIES
+    await restarted.close()
