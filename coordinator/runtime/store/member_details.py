@@ -80,13 +80,12 @@ async def equip_new_machine(
     layout: settings.ServerDirectoryLayout, local_state: server_state.ServerState, random: effects.Random
 ) -> None:
     """Give a machine that has replaced a coordinator's machine an empty member and the authority keys. Do nothing if
-    the machine has the keys, or receives them in a move of the store. Raises the errors of `fetch`, and `OSError`.
+    the machine has the keys. Raises the errors of `fetch`, and `OSError`.
     """
     try:
         authority.Authority.load(local_state.root)
     except errors.NotFoundError:
-        is_one_of_several = len(server_state.coordinator_addresses(local_state, local_state.body or b"")) > 1
-        if is_one_of_several and local_state.root.read(next_group.ORDER) is None:
+        if len(server_state.coordinator_addresses(local_state, local_state.body or b"")) > 1:
             await anyio.to_thread.run_sync(save, layout, local_state, await fetch(local_state), random)
 
 
@@ -98,7 +97,8 @@ def save(
 ) -> None:
     """Create the member or store the settings of etcd. The keys are written last, so they show that all is complete."""
     if isinstance(details, copies.LateJoin):
-        next_group.stage_late_member(layout, identity(local_state, details), random)
+        with next_group.lock_directory(layout, wait=False):
+            next_group.stage_late_member(layout, identity(local_state, details), random)
     else:
         engine.save_etcd_settings(local_state.root, details.etcd)
     if details.authority:

@@ -192,6 +192,12 @@ class StoreReceiver:
             if state is not None and item is not None:
                 obstacle = _space_problem(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
                 member_ids = moves.MOVE.decode(item.value).new_members
+                own = next((one for one in member_ids if one.server == self._here.identity.server_id), None)
+                if own is not None and own.address != self._order.address:  # another move has superseded the order
+                    self._order = CopyOrder(own.address, self._order.parents)
+                    if listening is not None:
+                        listening.close()
+                    listening = None
                 if len(member_ids) > 1 and not obstacle:
                     try:
                         if listening is None and not self._does_member_answer_probes():
@@ -263,7 +269,8 @@ class StoreReceiver:
         if message.authority:
             self._save_authority_keys(message.authority)
         identity = journal.Identity(own.cluster, member_id.member, message.members)
-        next_group.stage_late_member(self._layout, identity, clock.SystemRandom())
+        with next_group.lock_directory(self._layout, wait=False):
+            next_group.stage_late_member(self._layout, identity, clock.SystemRandom())
         self._whole, self._problem = True, ""
 
     def _save_etcd_access(self, message: copies.EtcdStoreNotice) -> None:
