@@ -5,6 +5,7 @@ Until then, the old group's files and keys are kept so that the move can be roll
 deleted last, so that another coordinator can resume the cleanup after a crash.
 """
 
+from coordinator.config.migration import mic
 from coordinator.host import logs
 from coordinator.mic.members import prepare
 from coordinator.mic.outbox import backlogs
@@ -29,7 +30,7 @@ class _CleanupTimer:
 
 
 class FormerMembers(list[str]):
-    """The names of the former members that are offline, and therefore keep a move open."""
+    """The names of the offline servers that keep a move open, because they cannot delete their copy of the store."""
 
 
 async def reconcile(ctx: context.RequestContext) -> float:
@@ -38,14 +39,16 @@ async def reconcile(ctx: context.RequestContext) -> float:
     If the move was committed, complete it. If its change has ended without committing it, cancel the move.
     """
     move, wait = await prepare.move_in_progress(ctx), ctx.component(_CleanupTimer)
-    if move is not None and not move.decided:
-        await prepare.cancel_move(ctx)
-    now = ctx.clock.monotonic()
-    waits = () if move is None else await advance_cleanup(ctx, late=wait.is_late)
-    former = move.former if move and wait.is_late else ()
-    servers = membership.by_name(ctx.state.content) if former else {}
+    now, waits = ctx.clock.monotonic(), tuple[str, ...]()
+    if move is not None:
+        waits = await (advance_cleanup(ctx, late=wait.is_late) if move.decided else prepare.cancel_move(ctx))
+    holders = {*move.former, *(one.server for one in move.new_members)} if move and waits and wait.is_late else set()
+    servers = membership.by_name(ctx.state.content) if holders else {}
     ctx.component(FormerMembers)[:] = (
-        name for name, one in servers.items() if one.server_id in former and not backlogs.is_online(ctx, one.server_id)
+        name
+        for name, one in servers.items()
+        if one.server_id in holders and not backlogs.is_online(ctx, one.server_id)
+        if name not in mic.member_addresses(ctx.state.expanded)
     )
     wait.since = (now if wait.since is None else wait.since) if waits else None
     wait.is_late = wait.since is not None and now - wait.since >= LATE_S

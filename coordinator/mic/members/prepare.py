@@ -120,18 +120,17 @@ async def prepare_for_repair(ctx: context.RequestContext, wanted: Wanted, caller
     return await prepare(ctx, wanted, caller)
 
 
-async def cancel_move(ctx: context.RequestContext) -> None:
+async def cancel_move(ctx: context.RequestContext) -> tuple[str, ...]:
     """Cancel a prepared move of the store. Do nothing if the move is committed, or if a change still needs it.
 
-    Call this function repeatedly. The move's record is deleted only after every future member, including any that
-    is offline, has deleted its copy of the store.
+    Repeat the call while it returns what it waits for. The move's record is deleted only after every future member,
+    including any that is offline, has deleted its copy of the store.
     """
     preparation = ctx.component(_Preparation)
     async with preparation.lock:
         move = await move_in_progress(ctx)
         is_needed = ctx.state.latest_rollout.migration is not None or ctx.clock.monotonic() < preparation.needed_until
-        if not (move is None or move.decided or is_needed):
-            await _discard_copies(ctx, move)
+        return () if move is None or move.decided or is_needed else await _discard_copies(ctx, move)
 
 
 async def _discard_copies(ctx: context.RequestContext, move: moves.StoreMove) -> tuple[str, ...]:

@@ -164,10 +164,11 @@ class StoreOrders:
             await self._launcher.wait(running)
 
     def _delete_store(self) -> None:
-        for pattern in _TRACES:
-            for path in self._layout.root.glob(pattern):
-                _remove(path)
-        _LOG.info("deleted the coordinator's data from this server")
+        paths = [path for pattern in _TRACES for path in self._layout.root.glob(pattern)]
+        for path in paths:
+            _remove(path)
+        if paths:  # the order is repeated for as long as another server has a copy
+            _LOG.info("deleted the coordinator's data from this server")
 
 
 def _read(file: pathlib.Path) -> bytes:
