@@ -88,6 +88,8 @@ class Network:
         for end in self.ends:
             if end.unsent:
                 KERNEL.after(RETRANSMIT_S, end.flush)
+            elif end.keepalive_s and end.peer.machine.boot_id != end.peer.process.boot_id:
+                KERNEL.after(end.keepalive_s, end.transmit, b"")  # the rebooted peer responds with a reset
 
     def forget_connections(self, inside):
         """Make a router lose its table: the open connections stay silent for ever, and new connections work."""

@@ -38,7 +38,7 @@ class End:
         self.received = bytearray()
         self.sent_bytes = 0
         self.low_water = 1
-        self.error = 0
+        self.error = self.keepalive_s = 0
         self.is_connecting = self.has_ended = self.is_shut = self.is_forgotten = self.omits_tls = False
         self.unsent = collections.deque()
         self.watches = {}
@@ -184,6 +184,8 @@ class Socket:
     def setsockopt(self, level, option, value):
         if (level, option) == (socket.SOL_SOCKET, socket.SO_RCVLOWAT):
             self.end.low_water = value
+        elif (level, option) == (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE):
+            self.end.keepalive_s = value
 
     def getsockopt(self, level, option, size=None):
         if (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR):

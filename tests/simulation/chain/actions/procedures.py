@@ -36,7 +36,7 @@ class Operator:
         self.world, self.options = world, options
         world.checks_hints = True
         self.subject = coordinators(world.document)[-1]
-        self.keys, self.lost, self.round = [], set(), 0
+        self.keys, self.lost, self.revoked, self.round = [], set(), set(), 0
         self.unfinished = []
         """Functions that run the remaining commands of the procedures, and return whether they have succeeded."""
         self.moment, self.on_moment = "", lambda: None
@@ -167,7 +167,9 @@ class Operator:
         return new
 
     def _revoke(self, name):
-        return self.world.tiercast("server", "expel", name, "--yes").status == 0
+        if is_revoked := self.world.tiercast("server", "expel", name, "--yes").status == 0:
+            self.revoked.add(self.world.servers[name])
+        return is_revoked
 
     def _join(self, server, *options):
         world = self.world
@@ -309,6 +311,9 @@ class Operator:
             self._revoke(name)
         if re.search("majority|[0-9a-f]{16}/", shown) and "PROBLEM" in shown:
             raise BrokenPromiseError("P7", f"the status blames a healthy majority, or shows a member's ID:\n{shown}")
+        for name in sorted(set(re.findall(r"on (\w+) has failed \(no_address\)", shown))):
+            if not self.unfinished and self.round >= PATIENCE:
+                self._apply_address(name, self.world.servers[name].machine.addresses[-1])
         if "`--strand SERVER`" in shown and self.lost and self.round >= PATIENCE:
             self.world.apply(lambda _document: None, f"--strand {','.join(sorted(self.lost))}")
 
@@ -320,6 +325,8 @@ class Operator:
         if waits_for_rollout and (rollout.status or rollout.json()["state"] not in {"done", "aborted"}):
             yield "the rollout has not ended"
         wanted = coordinators(self.world.document)
+        for name in sorted(self.lost.difference(wanted)):
+            yield from [f"no hint says to revoke {name}"] * (self.world.servers[name] not in self.revoked)
         for server in (one for one in self.world.servers_of("hq") if one.name not in self.lost):
             if server.name not in wanted:
                 yield from [f"{server.name} keeps the store"] * (server.directory / "store").exists()
