@@ -38,6 +38,11 @@ def test_a_member_that_is_lost_at_the_switchover_can_be_replaced_or_removed():
     expect_promises_to_hold(*(overlap("grow", "middle", "loss", second) for second in ("replace", "shrink")))
 
 
+def test_a_member_that_is_lost_while_it_copies_the_store_can_be_replaced():
+    pairs = (("change_address", "cancel"), ("grow", "replace_elsewhere"))
+    expect_promises_to_hold(*(overlap(first, "beginning", "loss", second) for first, second in pairs))
+
+
 def test_an_urgent_repair_passes_a_staged_release():
     expect_promises_to_hold(during_release("stages", "repair_during_release procedure=replace_elsewhere"))
 

@@ -91,8 +91,9 @@ async def test_the_problem_about_a_lagging_member_names_its_server() -> None:
     assert causes["store/members"].endswith(": n1")
 
 
-async def test_a_former_member_that_is_offline_is_a_problem_until_it_has_deleted_the_store(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_an_offline_server_is_a_problem_until_it_has_deleted_its_copy(
+    monkeypatch: pytest.MonkeyPatch, *, is_cancelled: bool
 ) -> None:
     async def commands_after_cleanup() -> list[str]:
         for _check in range(2):
@@ -101,8 +102,9 @@ async def test_a_former_member_that_is_offline_is_a_problem_until_it_has_deleted
 
     monkeypatch.setattr(finish, "LATE_S", 0.0)
     one = await cluster()
-    member = membership.MemberId("0123456789abcdef", mic_world.FIRST, "10.1.0.11").member
-    move = moves.StoreMove((member,), (one.servers["n1"],), decided=True)
+    new, former = (one.servers["n1"], mic_world.FIRST) if is_cancelled else (mic_world.FIRST, one.servers["n1"])
+    member = membership.MemberId("0123456789abcdef", new, "10.1.0.11").member
+    move = moves.StoreMove((member,), (former,), decided=not is_cancelled)
     await one.ctx.store.commit(commands.Txn(success=(commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)))
     one.tree.leave(one.servers["n1"])
     assert await commands_after_cleanup() == ["tiercast server expel n1"]
