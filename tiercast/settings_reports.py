@@ -71,16 +71,25 @@ class Reporter:
     def update(self) -> None:
         """Report the status if it has changed. The master of uWSGI serves no request, and never reports."""
         is_due = self._last_sent not in {None, self._get_status()} and time.monotonic() >= self._next_at
-        if is_due and not self._failures and self.watch and (stream := self.watch.active_stream()):
-            body = msgspec.json.encode(self._next_ack())
-            if not self.is_closed:  # checked afterwards, so that the last report has the highest number
-                stream[0].report(stream[1], body, self.repeat)
+        if is_due and self._report_beside_watch():
             return
         if not threads.is_in_uwsgi_master():
             self._start_once()
         self._interrupt_wait()
         if self.thread and threads.are_paused_between_requests() and self._get_status() != self._last_sent:
             time.sleep(YIELD_S)
+
+    def _report_beside_watch(self, *, needs_reader: bool = False) -> bool:
+        """Send a report that needs no response over the watch's connection, or return False if that is impossible. Only
+        a thread that waits for the watch notices if the connection fails, so `needs_reader` requires such a thread.
+        """
+        stream = self.watch and self.watch.active_stream()
+        if self._failures or not stream or (needs_reader and stream[1].wake is None):
+            return False
+        body = msgspec.json.encode(self._next_ack())
+        if not self.is_closed:  # checked afterwards, so that the last report has the highest number
+            stream[0].report(stream[1], body, self.repeat)
+        return True
 
     def repeat(self) -> None:
         """Report the status even if it is the same, because another coordinator may have taken over."""
@@ -120,10 +129,12 @@ class Reporter:
         assert self._send is not None
         self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
         while True:
-            is_last, self._must_repeat, is_refused = self.is_closed, False, False
-            self._failures += 1  # until the report is accepted
+            is_last, is_refused, pause_s = self.is_closed, False, readers.REPORT_S
+            needs_response, self._must_repeat = is_last or self._must_repeat or self._last_sent is None, False
             try:
-                pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
+                if needs_response or not self._report_beside_watch(needs_reader=True):
+                    self._failures += 1  # until the report is accepted
+                    pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
             except errors.TiercastError as error:
                 is_refused = not transport.is_temporary(error)
                 pause_s = REFUSED_S if is_refused else backoff.delay_s(self._failures - 1, RETRY_S, readers.ATTEMPT_S)

@@ -24,7 +24,7 @@ from bench.demo import cleanup, observe
 from bench.kv import fan_out, load, settings, settings_program, systems
 from bench.store import etcd
 from tiercast import direct, direct_connection, direct_requests
-from tiercast.api import base, frames, kv, readers
+from tiercast.api import frames, kv, readers
 from tiercast.connection import api_client, connections, https, key_requests
 from tiercast.connection.portable import runtimes
 
@@ -55,7 +55,7 @@ class _Program:
 
     def report(self) -> None:
         ack = msgspec.structs.replace(self._ack, number=(number := next(self._numbers)))
-        self._send(frames.Request(number, base.Verb.KV_ACK.value, msgspec.json.encode(ack)))
+        self._send(frames.Request(number, frames.REPORT, msgspec.json.encode(ack)))
 
     def ping(self) -> None:
         """Also read the earlier responses. Raises `UnseenError` if one is an error."""

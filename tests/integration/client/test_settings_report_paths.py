@@ -96,3 +96,23 @@ def test_a_report_is_recorded_without_a_response_and_a_refused_one_gets_its_erro
         assert (response.number, response.code) == (2, "usage")
         assert [one["pid"] for one in system.request(base.Verb.KV_READERS, readers.ListReaders())["readers"]] == [7]
         assert system.service.requests[base.Verb.KV_ACK, ""] == 1
+
+
+def test_a_periodic_report_needs_a_response_only_while_nobody_reads_the_watch(tmp_path, monkeypatch):
+    def send(api, ack):
+        send_ack(api, ack)
+        confirmed.append(ack.number)
+        return readers.REPORT_S
+
+    send_ack, confirmed, may_return = settings_reports.send_ack, [], threading.Event()
+    monkeypatch.setattr(settings_reports, "send_ack", send)
+    monkeypatch.setattr(readers, "REPORT_S", 0.05)
+    with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
+        settings = client.settings("shop/", Pool, on_change=lambda _pool: may_return.wait(direct_world.WITHIN_S))
+        requests = system.service.requests
+        conditions.until(lambda: requests[base.Verb.KV_ACK, ""] > len(confirmed) + 5)
+        client.put("shop/size", "1")
+        conditions.until(lambda: settings.current.size == 1)
+        before = len(confirmed)
+        conditions.until(lambda: len(confirmed) > before + 5)
+        may_return.set()
