@@ -139,12 +139,13 @@ class Connection(abc.ABC):
         self._with_lock(self._register, exchange, frame)
         return exchange
 
-    def report(self, stream: Exchange, body: bytes, on_refusal: Callable[[], None]) -> None:
+    def report(self, stream: Exchange, body: bytes, on_refusal: Callable[[], None], *, may_wait: bool) -> None:
         """Send a report without waiting. While `stream` lasts, the reader calls `on_refusal`, with the lock held, for
-        each error that no caller waits for.
+        each error that no caller waits for. With `may_wait`, the report leaves with the next ping at the latest.
         """
         stream.on_refusal = on_refusal
-        self._with_lock(self._send, frames.Request(next(self._numbers), frames.REPORT, body, ""))
+        frame = frames.Request(next(self._numbers), frames.REPORT, body, "")
+        self._with_lock(self._enqueue if may_wait else self._send, frame)
 
     async def receive(
         self,
@@ -279,9 +280,12 @@ class Connection(abc.ABC):
         if not self._exchanges and not self.failure and self._has_input(0):
             self._transfer()
 
+    def _enqueue(self, frame: frames.FromClient) -> None:
+        self._unsent += frames.encode(frame)
+
     def _send(self, frame: frames.FromClient) -> None:
         if not self.failure:
-            self._unsent += frames.encode(frame)
+            self._enqueue(frame)
             self._flush()
 
     def _write(self) -> None:

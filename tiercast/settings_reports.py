@@ -79,16 +79,16 @@ class Reporter:
         if self.thread and threads.are_paused_between_requests() and self._get_status() != self._last_sent:
             time.sleep(YIELD_S)
 
-    def _report_beside_watch(self, *, needs_reader: bool = False) -> bool:
+    def _report_beside_watch(self, *, is_periodic: bool = False) -> bool:
         """Send a report that needs no response over the watch's connection, or return False if that is impossible. Only
-        a thread that waits for the watch notices if the connection fails, so `needs_reader` requires such a thread.
+        a thread that waits for the watch notices if the connection fails, so a periodic report requires one.
         """
         stream = self.watch and self.watch.active_stream()
-        if self._failures or not stream or (needs_reader and stream[1].wake is None):
+        if self._failures or not stream or (is_periodic and stream[1].wake is None):
             return False
         body = msgspec.json.encode(self._next_ack())
         if not self.is_closed:  # checked afterwards, so that the last report has the highest number
-            stream[0].report(stream[1], body, self.repeat)
+            stream[0].report(stream[1], body, self.repeat, may_wait=is_periodic)
         return True
 
     def repeat(self) -> None:
@@ -130,9 +130,9 @@ class Reporter:
         self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
         while True:
             is_last, is_refused, pause_s = self.is_closed, False, readers.REPORT_S
-            needs_response, self._must_repeat = is_last or self._must_repeat or self._last_sent is None, False
+            has_news, self._must_repeat = is_last or self._must_repeat or self._last_sent != self._get_status(), False
             try:
-                if needs_response or not self._report_beside_watch(needs_reader=True):
+                if has_news or not self._report_beside_watch(is_periodic=True):
                     self._failures += 1  # until the report is accepted
                     pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
             except errors.TiercastError as error:

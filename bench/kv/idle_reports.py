@@ -95,12 +95,11 @@ async def measure(count: int, store: str) -> list[measures.Measure]:
         operator = settings.Operator(running, count)
         programs = await _start_programs(stack, operator, count)
         servers = cleanup.lasting_pids(running.directory("c1"))
-        used, pings, reports = load.Used([*servers, *store_pids]), itertools.cycle(programs), itertools.cycle(programs)
+        used, numbers = load.Used([*servers, *store_pids]), itertools.count()
         turns = []
         for _ in range(TURNS):
-            turns.append([_play_turn(servers, count, pings, reporting) for reporting in (reports, None)])
+            turns.append([_play_turn(servers, programs, numbers, has_reports=choice) for choice in (True, False)])
             await asyncio.sleep(0)  # lets Ctrl-C end the run
-        operator.wait()
         total, watches = map(statistics.mean, zip(*turns, strict=True))
         values = {"watches_cpu_percent": watches, "settings_cpu_percent": total, "reports_cpu_percent": total - watches}
         return fan_out.figures(f"tiercast, {count} idle programs, {store} store", values, used)
@@ -123,16 +122,17 @@ async def _start_programs(stack: contextlib.AsyncExitStack, operator: settings.O
 
 
 def _play_turn(
-    servers: Sequence[int], count: int, pings: Iterator[_Program], reports: Iterator[_Program] | None
+    servers: Sequence[int], programs: Sequence[_Program], numbers: Iterator[int], *, has_reports: bool
 ) -> float:
     """Send one turn's frames at even intervals, and return the servers' CPU use in percent of a core."""
-    steps = max(1, round(count * TURN_S / direct_connection.PING_S))
+    steps = max(1, round(len(programs) * TURN_S / direct_connection.PING_S))
     began, before = time.monotonic(), fan_out.cpu_s(servers)
     for step in range(steps):
-        next(pings).ping()
-        if reports is not None and not step % _PINGS_PER_REPORT:
-            time.sleep(TURN_S / steps / 4)  # so that the report does not share the wake-up of the ping
-            next(reports).report()
+        number = next(numbers)
+        program, rounds = programs[number % len(programs)], number // len(programs)
+        if has_reports and not (number % len(programs) + rounds) % _PINGS_PER_REPORT:
+            program.report()  # the client sends a periodic report just before its next ping
+        program.ping()
         time.sleep(max(0.0, began + (step + 1) * TURN_S / steps - time.monotonic()))
     if time.monotonic() - began > TURN_S + LATE_S:
         raise observe.UnseenError("the programs report too late", hint="the machine is overloaded; use fewer programs")

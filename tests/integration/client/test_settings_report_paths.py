@@ -110,7 +110,8 @@ def test_a_periodic_report_needs_a_response_only_while_nobody_reads_the_watch(tm
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
         settings = client.settings("shop/", Pool, on_change=lambda _pool: may_return.wait(direct_world.WITHIN_S))
         requests = system.service.requests
-        conditions.until(lambda: requests[base.Verb.KV_ACK, ""] > len(confirmed) + 5)
+        # Any other frame takes the waiting reports along.
+        conditions.until(lambda: not client.get("other") and requests[base.Verb.KV_ACK, ""] > len(confirmed) + 5)
         client.put("shop/size", "1")
         conditions.until(lambda: settings.current.size == 1)
         before = len(confirmed)
