@@ -224,6 +224,7 @@ class WsRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
+        self._renewal_trigger.set()  # the document may give this server further names
         if self._link is not None:
             self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
             self._announce(view.body)

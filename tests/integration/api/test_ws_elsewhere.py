@@ -5,6 +5,7 @@ and no more.
 import contextlib
 import ipaddress
 import pathlib
+import ssl
 import stat
 from collections.abc import AsyncIterator
 from typing import Any
@@ -180,6 +181,25 @@ def test_it_is_renewed_at_half_of_its_life_and_nobody_notices(
             await mic_world.until(lambda: place.read_bytes() != before)
             assert await get(c1, token, STATUS) == 200
             n1.clock.ahead_s = 0.0
+
+    anyio.run(main)
+
+
+def test_a_new_name_in_the_document_reaches_the_certificate_at_once(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ws, "RENEWAL_CHECK_S", 3600.0)
+
+    async def main() -> None:
+        async with (
+            two_servers(tmp_path, with_web_role()) as (_c1, n1, _token),
+            n1.running("wsn1", ws.WsRole(), core_params.WsParams(admin=True)) as served,
+        ):
+            await mic_world.until(lambda: healthy(served))
+            place = n1.directory / "state" / "wsn1" / ws_certificate.CERTIFICATE_FILE
+            monkeypatch.setattr(servers_ws_certificate, "public_names", lambda *_: ("new.example",))
+            await served.configured(served._context.view())
+            await mic_world.until(lambda: b"new.example" in ssl.PEM_cert_to_DER_cert(place.read_text()))
 
     anyio.run(main)
 
