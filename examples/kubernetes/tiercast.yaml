@@ -5,6 +5,7 @@
 #
 # When `kubectl rollout status statefulset/tiercast` has finished, create an administrator and publish the CA. The
 # commands of the other manifests need both. The login lasts 12 hours, and applies only to this pod's volume.
+# After that time, or after the volume was lost, use `tiercast login NAME`.
 #
 #   kubectl exec -it tiercast-0 -- tiercast login
 #   kubectl exec tiercast-0 -- tiercast web --ca /dev/stdout | kubectl create configmap tiercast-ca --from-file=ca.pem=/dev/stdin
@@ -103,7 +104,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 10
           resources:
-            requests: {cpu: 500m, memory: 1536Mi}      # holds a full store; the manual has a rule for less memory
+            requests: {cpu: 250m, memory: 1536Mi}      # holds a full store; the manual has a rule for less memory
             limits: {memory: 1536Mi}
           securityContext:
             allowPrivilegeEscalation: false
