@@ -12,7 +12,8 @@
 # If the restore has succeeded, ignore its advice to run the server. Create the shared secret and apply tiercast.yaml
 # instead. The pods become ready only after you have added the other members, as the manual's page "Run a cluster in
 # containers" describes. The old accounts, tokens and CA stay valid, but the archive has no Kubernetes objects. Create the
-# ConfigMap tiercast-ca, the applications' Secrets and the objects of backup.yaml again.
+# ConfigMap tiercast-ca, the applications' Secrets and the objects of backup.yaml again. If a token's Secret is lost,
+# create a new token and revoke the old one.
 apiVersion: v1
 kind: Service
 metadata:
