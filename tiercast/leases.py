@@ -31,7 +31,7 @@ FAILOVER_S = 15.0  # a lease with a short time to live is renewed more often, to
 SHORTEST_INTERVAL_S = 1.0
 ATTEMPTS = 20  # per time to live, while no renewal succeeds
 REVOKE_PAUSE_MAX_S = 1.0  # between attempts to revoke a lease, while others may be waiting for its lock
-REUSE_S, SPARE_THREADS = 0.25, 8  # see `_Keeper`
+REUSE_S, SPARE_THREADS = 0.25, 8  # see `_RenewalThread`
 EXIT_S = 60.0  # how long those attempts may delay the program's exit; systemd kills a service after 90 s
 _FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
 _LOG = logging.getLogger("tiercast")
@@ -49,12 +49,14 @@ def _now() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
-class _Keeper:
+class _RenewalThread:
     """The thread that renews a lease. Starting a thread costs a sixth of a free lock, so the thread first sleeps for a
     moment. If its lease ends in that time, the next lease takes the thread over.
     """
 
-    _sleeping = ownership.PerProcess[collections.deque["_Keeper"]](lambda: collections.deque(maxlen=SPARE_THREADS))
+    _sleeping = ownership.PerProcess[collections.deque["_RenewalThread"]](
+        lambda: collections.deque(maxlen=SPARE_THREADS)
+    )
 
     def __init__(self, lease: "Lease") -> None:
         self._lease, self._free = lease, threading.Lock()
@@ -64,16 +66,16 @@ class _Keeper:
     @classmethod
     def assign(cls, lease: "Lease") -> threading.Thread | None:
         """Return the thread that renews a new lease, or None if no thread can be started."""
-        for keeper in tuple(sleeping := cls._sleeping.get()):
-            if keeper._thread and keeper._free.acquire(blocking=False):
+        for one in tuple(sleeping := cls._sleeping.get()):
+            if one._thread and one._free.acquire(blocking=False):
                 try:
-                    if not keeper._lease.alive and _now() < keeper._wakes_at <= lease._next_renewal_at:
-                        keeper._lease = lease
-                        return keeper._thread
+                    if not one._lease.alive and _now() < one._wakes_at <= lease._next_renewal_at:
+                        one._lease = lease
+                        return one._thread
                 finally:
-                    keeper._free.release()
-        sleeping.append(keeper := cls(lease))
-        return keeper._thread
+                    one._free.release()
+        sleeping.append(one := cls(lease))
+        return one._thread
 
     def _run(self) -> None:
         time.sleep(max(0.0, self._wakes_at - _now()))
@@ -128,7 +130,7 @@ class Lease:
         self._check_due = self._took_s = 0.0
         self._updating = threading.Lock()
         self._renewal: threading.Thread | None = None
-        self._thread = _Keeper.assign(self)
+        self._thread = _RenewalThread.assign(self)
         if self._thread is None:
             _LOG.warning(_NO_THREAD, self.id, ttl_s)
         elif threads.are_paused_between_requests():

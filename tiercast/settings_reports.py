@@ -71,7 +71,7 @@ class Reporter:
     def update(self) -> None:
         """Report the status if it has changed. The master of uWSGI serves no request, and never reports."""
         is_due = self._last_sent not in {None, self._get_status()} and time.monotonic() >= self._next_at
-        if is_due and self._report_beside_watch():
+        if is_due and self._report_over_watch():
             return
         if not threads.is_in_uwsgi_master():
             self._start_once()
@@ -79,7 +79,7 @@ class Reporter:
         if self.thread and threads.are_paused_between_requests() and self._get_status() != self._last_sent:
             time.sleep(YIELD_S)
 
-    def _report_beside_watch(self, *, is_periodic: bool = False) -> bool:
+    def _report_over_watch(self, *, is_periodic: bool = False) -> bool:
         """Send a report that needs no response over the watch's connection, or return False if that is impossible. Only
         a thread that waits for the watch notices if the connection fails, so a periodic report requires one.
         """
@@ -130,9 +130,12 @@ class Reporter:
         self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
         while True:
             is_last, is_refused, pause_s = self.is_closed, False, readers.REPORT_S
-            has_news, self._must_repeat = is_last or self._must_repeat or self._last_sent != self._get_status(), False
+            must_confirm, self._must_repeat = (
+                is_last or self._must_repeat or self._last_sent != self._get_status(),
+                False,
+            )
             try:
-                if has_news or not self._report_beside_watch(is_periodic=True):
+                if must_confirm or not self._report_over_watch(is_periodic=True):
                     self._failures += 1  # until the report is accepted
                     pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
             except errors.TiercastError as error:

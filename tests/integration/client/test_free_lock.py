@@ -10,7 +10,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(params=[False, True], ids=["memory", "built-in"])
 def system(tmp_path, request):
-    leases._Keeper._sleeping.get().clear()
+    leases._RenewalThread._sleeping.get().clear()
     with direct_world.running(tmp_path, built_in=request.param) as running:
         yield running
 

@@ -55,7 +55,7 @@ class Growth:
         """Let the controller act once, and return how many of how many steps are complete."""
         self.copy_states = list(copy_states)
         await mic_world.reconcile(self.served)
-        answer = (await self.world.ask(self.served, base.Verb.MIGRATION, migration.Look()))[1]
+        answer = (await self.world.ask(self.served, base.Verb.MIGRATION))[1]
         view = msgspec.convert(answer, migration.MigrationView)
         return view.done, view.total
 
