@@ -151,16 +151,14 @@ class Settings(closable.Closable, Generic[_M]):
         """Follow the keys in a child that may never read `current`, because it is idle or waits for its callback."""
 
         def resume() -> None:
-            time.sleep(0.0 if self._on_change else WORKER_S)
             if self._on_change or not _may_use_greenlets():
                 self._read_state()
                 while self._is_running and _may_use_greenlets():
                     time.sleep(RETRY_S)
 
         if self._is_running and (self._on_change or not _may_use_greenlets()):
-            if config := getattr(sys.modules.get("gevent"), "config", None):
-                _ = config.loop, config.format_context  # after the patch, two threads that import these can deadlock
-            threads.start_optional("settings", resume)
+            delay_s = 0.0 if self._on_change and not _may_use_greenlets() else WORKER_S
+            threads.start_after_patch("settings", resume, delay_s)
 
     def _read_state(self) -> _State[_M]:
         """Return the state. In a process without the thread, such as a new child, first bring the state up to date."""

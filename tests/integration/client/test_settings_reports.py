@@ -210,26 +210,39 @@ def test_each_worker_counts_once_and_none_remains_after_a_normal_exit(system, cl
     assert (process.returncode, listed(system, folder)) == (0, [])
 
 
-@pytest.mark.parametrize("on_change", ["None", "repr"])
-def test_a_worker_that_switches_to_greenlets_after_its_fork_follows_the_keys(client, folder, environment, on_change):
+@pytest.mark.parametrize(
+    ("on_change", "delay_s", "switch"),
+    [
+        pytest.param("None", 0, "gevent.monkey.patch_all()", id="reads"),
+        pytest.param("seen.append", 3600, "gevent.monkey.patch_all()", id="has a callback"),
+        pytest.param("seen.append", 0, "pass", id="never switches"),
+    ],
+)
+def test_a_worker_that_may_switch_to_greenlets_after_its_fork_follows_the_keys(
+    client, folder, environment, on_change, delay_s, switch
+):
+    current = "settings.current.size" if on_change == "None" else "seen and seen[-1].size"
     program = f"""
-        import dataclasses, gevent.monkey, os, sys, time, tiercast
+        import dataclasses, faulthandler, gevent.monkey, os, sys, time, tiercast
         from tests.support import conditions
-        tiercast.live_settings.WORKER_S = 0
+        tiercast.live_settings.WORKER_S = {delay_s}
         @dataclasses.dataclass
         class Pool:
             size: int
-        client = tiercast.Client()
+        client, seen = tiercast.Client(), []
         settings = client.settings("{folder}", Pool, on_change={on_change})
         if os.fork():
             sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
-        gevent.monkey.patch_all()
+        faulthandler.dump_traceback_later(2 * conditions.EFFECT_S, exit=True)
+        {switch}
         for size in range(2, 5):
             client.put("{folder}size", str(size))
-            conditions.until(lambda: settings.current.size == size)
+            conditions.until(lambda: ({current}) == size)
     """
     client.put(f"{folder}size", "1")
-    subprocess.run([sys.executable, "-W", "ignore", "-c", textwrap.dedent(program)], env=environment, check=True)
+    command = [sys.executable, "-W", "ignore", "-c", textwrap.dedent(program)]
+    ended = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
 
 
 def test_the_master_of_uwsgi_is_not_counted(client, folder, monkeypatch):

@@ -6,6 +6,7 @@ without telling Python, so a worker can hang at its start if a thread was waitin
 
 from __future__ import annotations
 
+import importlib
 import sys
 import threading
 import time
@@ -51,6 +52,30 @@ def start(name: str, work: Callable[[], object], *, delays_exit: bool = False) -
 def start_optional(name: str, work: Callable[[], object]) -> bool:
     """Start a thread that the caller can do without, and return whether it runs."""
     return not is_in_uwsgi_master() and start(name, work) is not None
+
+
+def start_after_patch(name: str, work: Callable[[], object], delay_s: float) -> None:
+    """Start an optional thread in a new child, after `delay_s` seconds or as soon as gevent has patched the child.
+
+    Work that overlaps the patch creates native locks, on which its later greenlets can deadlock.
+    """
+    turn = threading.Lock()  # taken by the delayed thread or by the start of the patch, and never released
+
+    def follow_patch(event: object) -> None:
+        if type(event).__name__ == "GeventWillPatchAllEvent" and turn.acquire(blocking=False):
+            waiting.append(work)
+        elif type(event).__name__ == "GeventDidPatchAllEvent" and waiting:
+            start_optional(name, waiting.pop())
+
+    def run_later() -> None:
+        time.sleep(delay_s)
+        turn.acquire()  # after the patch, this waits for ever, because a native thread that ends prints an error
+        work()
+
+    waiting: list[Callable[[], object]] = []
+    if "gevent" in sys.modules:
+        importlib.import_module("gevent.events").subscribers.append(follow_patch)
+    start_optional(name, run_later)
 
 
 def join_before_fork(thread: threading.Thread | None) -> None:
