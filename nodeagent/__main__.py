@@ -3,12 +3,14 @@ process from which worker processes are forked. Only the server agent starts the
 this module as it starts; see `nodeagent.main.shared_start`.
 """
 
+import gc
 import sys
 
-from nodeagent.main import fork_server, node, shared_start
-from nodeagent.supervision import fork_protocol
-
 if __name__ == "__main__":
+    gc.set_threshold(100_000)  # imports leave little garbage; the event loop sets its own threshold
+    from nodeagent.main import fork_server, node, shared_start
+    from nodeagent.supervision import fork_protocol
+
     arguments = sys.argv[1:]
     if len(arguments) == 3 and arguments[0] == fork_protocol.COMMAND:
         arguments = fork_server.serve(arguments[1])

@@ -11,6 +11,7 @@ import sys
 import types
 
 _IMMORTAL_COUNT = 2**32 - 1
+_ADDRESS_LIMIT = 2**62
 _BATCH = 512
 
 
@@ -27,15 +28,16 @@ def mark_all() -> None:
     """
     if not is_supported():
         return
-    set_count = ctypes.PYFUNCTYPE(None, ctypes.c_void_p, ctypes.c_ssize_t)(("_Py_SetRefcnt", ctypes.pythonapi))
-    count, get_count, mortal_below = ctypes.c_ssize_t(_IMMORTAL_COUNT), sys.getrefcount, _IMMORTAL_COUNT // 2
+    # The count is the first word of an object. A call of `_Py_SetRefcnt` for each would more than double the time.
+    words = memoryview((ctypes.c_char * _ADDRESS_LIMIT).from_address(0)).cast("B").cast("q")
+    get_count, mortal_below = sys.getrefcount, _IMMORTAL_COUNT // 2
     pending = gc.get_objects()
     while pending:
         batch = {id(item): item for item in pending[-_BATCH:] if get_count(item) < mortal_below and item is not pending}
         del pending[-_BATCH:]
         pending += gc.get_referents(*batch.values())
         for address, item in batch.items():
-            set_count(address, count)
+            words[address // 8] = _IMMORTAL_COUNT
             if type(item) is types.CodeType:  # the collector does not look into code, or at keys that are strings
                 pending += (item.co_consts, item.co_names, item.co_name, item.co_qualname, item.co_filename)
             elif type(item) is dict:

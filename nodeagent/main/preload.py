@@ -111,7 +111,7 @@ def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSn
     code = LoadedCodeSnapshot([sys.executable, *files], sys.path, _start_time())
     gc.enable()
     gc.collect()
-    if immortalize:  # takes up to half a second
+    if immortalize:
         immortal.mark_all()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
     if sys.version_info < (3, 12):  # later versions do not count the references to attribute names

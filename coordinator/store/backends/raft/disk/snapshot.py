@@ -13,6 +13,7 @@ import contextlib
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator
+from concurrent import futures
 from typing import Final
 
 import msgspec
@@ -30,6 +31,7 @@ PREFIX: Final = "snapshot-"
 UNFINISHED: Final = ".new"
 BEFORE_LEVEL: Final = "before-level-"
 SYNC_BYTES: Final = 16 * 1024 * 1024  # a sync of the whole file at once would delay the journal's syncs
+UNHASHED_CHUNKS: Final = 4
 # Fits five member ids of 64 bytes or more, and the first entries of log.TERMS terms.
 HEADER_BYTES: Final = 4096
 
@@ -81,7 +83,7 @@ def decode(name: str, data: bytes) -> LoadedSnapshot:
 
 
 def load(directory: files.Files, name: str, known: mvcc.State | None = None) -> LoadedSnapshot:
-    """Like `decode`, but hold only one chunk of the file in memory. `image.decode` describes `known`."""
+    """Like `decode`, but hold only a few chunks of the file in memory. `image.decode` describes `known`."""
     with contextlib.closing(directory.reader(name)) as reader:
         return _decode(name, reader.read, known)
 
@@ -184,19 +186,23 @@ def _header(name: str, data: bytes) -> tuple[Header, int]:
 
 
 def _chunks(name: str, read: _Read, offset: int) -> Iterator[bytes]:
-    digest = hashlib.sha256()
-    count = 0
-    while (parsed := records.read(_record_at(read, offset), 0, 0)) is not None:
-        record, offset = parsed.record, offset + parsed.end
-        if record.kind == records.END:
-            if (record.number, record.payload) != (count, digest.digest()) or read(offset, 1):
-                raise _damage_error(name, "the content of the snapshot does not match the digest at its end")
-            return
-        count += 1
-        if record.kind != records.CHUNK or record.number != count:
-            raise _damage_error(name, "a chunk of the snapshot is missing or out of order")
-        digest.update(record.payload)
-        yield record.payload
+    """A thread computes the digest, which takes about as long as the caller needs to decode the chunks."""
+    digest, count = hashlib.sha256(), 0
+    updates: collections.deque[futures.Future[None]] = collections.deque()
+    with futures.ThreadPoolExecutor(1) as hasher:
+        while (parsed := records.read(_record_at(read, offset), 0, 0)) is not None:
+            record, offset = parsed.record, offset + parsed.end
+            while len(updates) > (0 if record.kind == records.END else UNHASHED_CHUNKS):
+                updates.popleft().result()
+            if record.kind == records.END:
+                if (record.number, record.payload) != (count, digest.digest()) or read(offset, 1):
+                    raise _damage_error(name, "the content of the snapshot does not match the digest at its end")
+                return
+            count += 1
+            if record.kind != records.CHUNK or record.number != count:
+                raise _damage_error(name, "a chunk of the snapshot is missing or out of order")
+            updates.append(hasher.submit(digest.update, record.payload))
+            yield record.payload
     raise _damage_error(name, f"the file is truncated or unreadable from byte {offset}")
 
 
