@@ -10,6 +10,8 @@ import os
 import pathlib
 import signal
 import time
+import types
+from concurrent import futures
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
@@ -19,7 +21,7 @@ from coordinator.hop.artifacts import artifact_cache
 from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
 from coordinator.mic.config import compiling
 from coordinator.runtime.store import next_group
-from coordinator.store.backends.raft.disk import files, journal
+from coordinator.store.backends.raft.disk import files, journal, snapshot
 from coordinator.support import disk_thread, syscalls
 from nodeagent.supervision import (
     accounts,
@@ -45,6 +47,7 @@ def install():
     # The connection that threads share polls real descriptors, so the threads that renew leases use HTTPS.
     direct.Channel.using = lambda _channel, runtime: contextlib.nullcontext(not runtimes.is_blocking(runtime))
     disk_thread.Worker = _DiskWorker
+    snapshot.futures = types.SimpleNamespace(ThreadPoolExecutor=lambda _threads: _InlineExecutor())
     worker.run = _run_artifact_task
     artifact_cache.ArtifactCache.__init__.__defaults__ = (_run_artifact_task,)
     compiling.validate_with_limits = _compile_without_process
@@ -153,6 +156,13 @@ def _stamp_artifacts():
         return result
 
     pathlib.Path.stat = stamped
+
+
+class _InlineExecutor(futures.Executor):
+    def submit(self, act, /, *arguments):
+        done = futures.Future()
+        done.set_result(act(*arguments))
+        return done
 
 
 class _DiskWorker:
