@@ -157,7 +157,12 @@ class Relay:
     def _on_frame(self, event: events.FrameReceived, now: float) -> tuple[Output, ...]:
         child = self.publisher.children.get(event.link)
         if child is None:
-            return (*self._process(self._on_other_frame(event, now), now), *self._flush(now))
+            outputs = self._process(self._on_other_frame(event, now), now)
+            if isinstance(event.frame, messages.Hello):
+                # The welcome makes a server leave its previous parent. The report must precede the welcome, or the
+                # coordinator would show that server as offline in between.
+                return (*self._flush(now), *outputs)
+            return (*outputs, *self._flush(now))
         if isinstance(event.frame, messages.Ack):
             return self.take_acks(((event.link, event.frame.state, now),), now) or ()
         return (*self._process(self._on_child_frame(event, now), now), *self._flush(now))
