@@ -143,7 +143,7 @@ def scheduling_group(nodeid: str) -> str:
         return file  # these tests share the compiled documents
     if suite == "released" and os.geteuid() == 0:
         return nodeid  # each has a network namespace of its own
-    if file.endswith("test_chain_stories.py"):
+    if file.endswith(("test_chain_stories.py", "test_chain_procedures.py")):
         return nodeid  # each runs in a process of its own
     if suite == "tidy":
         return suite  # these tests share the parsed source files

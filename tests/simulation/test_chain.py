@@ -27,6 +27,7 @@ def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
 
 
 @pytest.mark.extended  # test_chain_stories.py plays the same stories and bugs with the release's Python
+@pytest.mark.timeout(7200)  # it may have to wait for all other system tests; see scripts/test
 def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
     outcomes = command_runs.simulate(
         "--plant", "own", *(command_runs.STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS

@@ -4,7 +4,8 @@ import pytest
 
 from tests.simulation.chain import command_runs, ordinary_days, records
 
-pytestmark = [pytest.mark.system, pytest.mark.extended, pytest.mark.timeout(600)]
+# This test may have to wait for all other system tests; see scripts/test. `play.CPU_S` ends a run that spins.
+pytestmark = [pytest.mark.system, pytest.mark.extended, pytest.mark.timeout(7200)]
 
 SEEDS, DAYS = (1, 13), 2
 
