@@ -550,7 +550,7 @@ class Member:
         entries = self.applied_index - self._snapshot_at + self.machine.bulk_operations
         if not is_large and entries < SNAPSHOT_ENTRIES:
             return
-        if not self.compactor.is_busy:
+        if not self.compactor.is_busy and (self._snapshot is None or self._snapshot.done()):
             self._snapshot = self._loop.create_task(self._snapshot_quietly())
 
     async def _snapshot_quietly(self) -> None:

@@ -102,6 +102,19 @@ async def test_the_journal_from_before_a_restart_counts_towards_the_next_snapsho
 
 
 @pytest.mark.anyio
+async def test_two_batches_in_one_turn_of_the_event_loop_start_only_one_snapshot(monkeypatch):
+    """A second snapshot would wait for the first, and keep every value that is overwritten in the meantime."""
+    running, written = Running(store_disk.FakeFiles()), []
+    await commit(running, 0, bytes(6000))
+    monkeypatch.setattr(member, "SNAPSHOT_BYTES", 5000)
+    monkeypatch.setattr(snapshot, "write", lambda _directory, header, _chunks: written.append(header))
+    for _batch in range(2):
+        running.member._consider_snapshot()
+    await running.member.close()
+    assert len(written) == 1
+
+
+@pytest.mark.anyio
 async def test_the_log_for_a_follower_that_is_catching_up_may_grow_with_the_state(monkeypatch):
     running, inputs = Running(store_disk.FakeFiles()), []
     await commit(running, 0, bytes(6000))
