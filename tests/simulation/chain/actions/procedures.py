@@ -8,6 +8,7 @@ import functools
 import re
 
 from coordinator.host import logs
+from coordinator.mic.members import prepare
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import changes
 from tests.simulation.chain.records import BrokenPromiseError
@@ -41,6 +42,18 @@ class Operator:
         """Functions that run the remaining commands of the procedures, and return whether they have succeeded."""
         self.moment, self.on_moment = "", lambda: None
         self._before = world.document
+        self.is_move_open = True
+        self._observe_moves()
+
+    def _observe_moves(self):
+        read = prepare.move_in_progress
+
+        async def observe(ctx):
+            move = await read(ctx)
+            self.is_move_open = move is not None
+            return move
+
+        prepare.move_in_progress = observe
 
     def do(self, attempt):
         if not attempt():
@@ -326,7 +339,10 @@ class Operator:
             yield "the rollout has not ended"
         wanted = coordinators(self.world.document)
         for name in sorted(self.lost.difference(wanted)):
-            yield from [f"no hint says to revoke {name}"] * (self.world.servers[name] not in self.revoked)
+            lost = self.world.servers[name]
+            # A machine can be lost just after it has deleted its copy and told the coordinator.
+            has_left = not self.is_move_open and not any(lost.directory.glob("store*"))
+            yield from [f"no hint says to revoke {name}"] * (not has_left and lost not in self.revoked)
         for server in (one for one in self.world.servers_of("hq") if one.name not in self.lost):
             if server.name not in wanted:
                 yield from [f"{server.name} keeps the store"] * (server.directory / "store").exists()
