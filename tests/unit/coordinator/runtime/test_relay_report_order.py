@@ -5,7 +5,7 @@ from tests.security import cluster
 
 
 def test_a_relay_reports_a_converged_server_before_it_welcomes_that_server():
-    """The server leaves its previous parent after the welcome, and must never be reported by neither parent."""
+    """The server leaves its previous parent after the welcome, so the relay must have reported it by then."""
     system = cluster.Cluster()
     relay = system.ic()
     cluster.linked_upwards(relay, system)
