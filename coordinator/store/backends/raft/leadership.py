@@ -180,8 +180,8 @@ class LeaderState:
             if p.snapshot_end and p.last_contact >= since:
                 limit = min(limit, held)
             elif held < limit and (p.snapshot_end or p.last_contact >= since - CATCH_UP_PAUSE_S):
-                lacking = self._log.between(held + 1, index)
-                if sum(map(len, map(_DATA, lacking))) + len(lacking) * ENTRY_MEMORY_BYTES <= catch_up_bytes:
+                lacking_bytes = self._log.size_bytes(held + 1, index) + (index - held) * ENTRY_MEMORY_BYTES
+                if lacking_bytes <= catch_up_bytes:
                     limit = held
         return limit
 

@@ -4,11 +4,12 @@ Invariants:
 
 - Indexes increase by one from `prev`, without gaps.
 - The caller must not truncate the log at a committed entry.
+- An entry that shares its values with the state is returned with exactly the data that was appended.
 - After entries are compacted, the log still knows where each of their last `TERMS` terms began.
 """
 
 import bisect
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -48,6 +49,23 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         return Position(self.index, self.term)
 
 
+class _SharedEntry(msgspec.Struct, frozen=True):
+    """An applied command whose data is rebuilt on demand, from the same values that the state holds."""
+
+    index: int
+    term: int
+    size_bytes: int
+    encode: Callable[[], bytes]
+
+
+def _with_data(entry: Entry | _SharedEntry) -> Entry:
+    return entry if isinstance(entry, Entry) else Entry(entry.index, entry.term, COMMAND, entry.encode())
+
+
+def _size_bytes(entry: Entry | _SharedEntry) -> int:
+    return len(entry.data) if isinstance(entry, Entry) else entry.size_bytes
+
+
 class Log:
     """The Raft log entries that are in memory. They follow the position `prev`, which is the last entry that was
     removed by compaction.
@@ -59,18 +77,18 @@ class Log:
         """The minimum number of recent entries that compaction keeps, so that servers that are copying the store
         can continue from the log.
         """
-        self._entries = list(entries)
+        self._entries: list[Entry | _SharedEntry] = list(entries)
         self._removed: tuple[Position, ...] = (prev,)
         """The positions at which the terms of the compacted entries began, as far back as is known."""
 
     @property
     def entries(self) -> tuple[Entry, ...]:
         """Return all entries that are in memory."""
-        return tuple(self._entries)
+        return tuple(map(_with_data, self._entries))
 
     @property
     def last(self) -> Position:
-        return self._entries[-1].position if self._entries else self.prev
+        return Position(self._entries[-1].index, self._entries[-1].term) if self._entries else self.prev
 
     @property
     def last_index(self) -> int:
@@ -98,7 +116,7 @@ class Log:
         while after < len(self._entries) and self._entries[after].index <= index:
             first = self._entries[after]
             if first.term != term_starts[-1].term:
-                term_starts.append(first.position)
+                term_starts.append(Position(first.index, first.term))
             after = bisect.bisect_right(self._entries, first.term, lo=after, key=lambda one: one.term)
         return tuple(term_starts[-TERMS:])
 
@@ -112,7 +130,11 @@ class Log:
     def between(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries with first <= index <= last. All of them must be in memory."""
         assert first > self.prev.index, "compacted entries must not be requested"
-        return tuple(self._entries[first - self.prev.index - 1 : last - self.prev.index])
+        return tuple(map(_with_data, self._entries[first - self.prev.index - 1 : last - self.prev.index]))
+
+    def size_bytes(self, first: int, last: int) -> int:
+        """Return the size of the data of the entries that `between` would return."""
+        return sum(map(_size_bytes, self._entries[first - self.prev.index - 1 : last - self.prev.index]))
 
     def batch(self, first: int, size_bytes: int, count: int) -> tuple[Entry, ...]:
         """Return a batch of entries that starts at `first`, limited to `count` entries and about `size_bytes`. If
@@ -122,10 +144,10 @@ class Log:
         size = 0
         start = first - self.prev.index - 1
         for entry in self._entries[start : start + count]:
-            size += len(entry.data)
+            size += _size_bytes(entry)
             if chosen and size > size_bytes:
                 break
-            chosen.append(entry)
+            chosen.append(_with_data(entry))
         return tuple(chosen)
 
     def compaction_index(self, index: int, count: int, size_bytes: int) -> int:
@@ -136,7 +158,7 @@ class Log:
         """
         first, count = index, max(count, self.min_retained_entries)
         while first > max(self.prev.index, index - count):
-            size_bytes -= len(self._entries[first - self.prev.index - 1].data)
+            size_bytes -= _size_bytes(self._entries[first - self.prev.index - 1])
             if size_bytes < 0:
                 break
             first -= 1
@@ -146,6 +168,14 @@ class Log:
         for index, entry in enumerate(entries, self.last_index + 1):
             assert entry.index == index, "the log must have no gaps"
             self._entries.append(entry)
+
+    def share_values(self, entry: Entry, encode: Callable[[], bytes]) -> None:
+        """Keep `encode` in place of a command's data, provided that it reproduces the data exactly. It may not do so
+        if another version has encoded the command.
+        """
+        if entry.index > self.prev.index and self.term_at(entry.index) == entry.term and encode() == entry.data:
+            shared = _SharedEntry(entry.index, entry.term, len(entry.data), encode)
+            self._entries[entry.index - self.prev.index - 1] = shared
 
     def truncate_from(self, index: int) -> None:
         """Remove the entry at `index` and all after it."""

@@ -9,6 +9,7 @@ Invariants:
 
 import asyncio
 import contextlib
+import functools
 import math
 from collections.abc import Iterable
 from typing import Final
@@ -22,6 +23,7 @@ from coordinator.store.backends.raft import feature_levels, log, messages, pendi
 from coordinator.store.backends.raft.disk import recovery
 
 SMALL_TXN_OPERATIONS: Final = 8  # enough for a put together with the records that the coordinator adds to it
+SHARED_BYTES: Final = 4096  # for each operation; a smaller one would need too much memory in its decoded form
 
 
 class _Prepared(msgspec.Struct, frozen=True):
@@ -54,6 +56,7 @@ class StateMachine:
         saving starts.
         """
         self._clock = clock
+        self._log = opened.raft_log if len(identity.members) > 1 else None  # a single member drops applied entries
         self._prepared: _Prepared | None = None
         self._leases: leases.LeaseClock | None = None
         self._changed: asyncio.Event | None = None
@@ -95,8 +98,11 @@ class StateMachine:
                 self.before_upgrade = (command.level, self.applied, before)
             if self._leases is not None:
                 self._leases.on_applied(command, result, after, now)
-        elif (count := len(command.success) + len(command.failure)) > SMALL_TXN_OPERATIONS:
+            return result
+        if (count := len(command.success) + len(command.failure)) > SMALL_TXN_OPERATIONS:
             self.bulk_operations += count
+        if self._log is not None and len(entry.data) > SHARED_BYTES * (count + len(command.compare)):
+            self._log.share_values(entry, functools.partial(commands.encode, command))
         return result
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:

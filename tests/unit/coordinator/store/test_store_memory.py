@@ -2,13 +2,15 @@
 
 import sys
 import tracemalloc
+import types
 
+import msgspec
 import pytest
 
 from coordinator.store import commands, history, image, mvcc
-from coordinator.store.backends.raft import log, member, messages
-from coordinator.store.backends.raft.disk import files, snapshot, transfer
-from tests.support import conditions, store_disk
+from coordinator.store.backends.raft import log, machine, member, messages
+from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
+from tests.support import conditions, store_disk, store_writer
 from tests.unit.coordinator.store.running_member import CLUSTER, Running
 from tiercast import errors
 from tiercast.common import limits
@@ -32,6 +34,57 @@ async def commit(running, key, value):
     proposal = await running.member.propose(commands.encode(put(key, value)))
     await proposal.accepted
     await proposal.result
+
+
+def apply_in_a_cluster(encoded_commands):
+    """Return the log and the state of a member of three that has applied the commands."""
+    raft_log = log.Log(log.NOTHING)
+    identity = journal.Identity(CLUSTER, "a", ("a", "b", "c"))
+    opened = types.SimpleNamespace(state=mvcc.State(), raft_log=raft_log, identity=identity)
+    applier = machine.StateMachine(opened, store_writer.RealClock())
+    for index, data in enumerate(encoded_commands, 1):
+        raft_log.append([log.Entry(index, 1, log.COMMAND, data)])
+        applier.commit(raft_log.between(index, index))
+    return raft_log, applier.replica.state
+
+
+def test_the_log_of_a_cluster_keeps_no_second_copy_of_large_values():
+    tracemalloc.start()
+    try:
+        raft_log, state = apply_in_a_cluster(commands.encode(put(key, bytes(100_000))) for key in range(100))
+        used_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert len(raft_log.entries) == 100
+    assert used_bytes < 1.1 * state.size_bytes
+
+
+def test_a_follower_gets_the_original_entries_after_their_values_were_overwritten():
+    values = (b"a" * 50_000, b"small", b"b" * 50_000, b"c" * 50_000)
+    encoded = [commands.encode(put(0, value)) for value in values]
+    raft_log, _state = apply_in_a_cluster(encoded)
+    entries = tuple(log.Entry(index, 1, log.COMMAND, data) for index, data in enumerate(encoded, 1))
+    assert raft_log.entries == raft_log.between(1, 4) == entries
+    assert raft_log.batch(1, 120_000, 10) == entries[:3]
+    assert raft_log.size_bytes(2, 4) == sum(map(len, encoded[1:]))
+    assert raft_log.compaction_index(4, 10, 60_000) == 3
+    assert (raft_log.last, raft_log.term_starts(4)) == (log.Position(4, 1), (log.NOTHING, log.Position(1, 1)))
+
+
+def test_an_entry_from_a_version_with_another_encoding_stays_as_it_is():
+    operation = [1, b"/0", bytes(50_000), 0, "a later field"]
+    data = msgspec.msgpack.encode([1, [1, [], [operation], [], None]])
+    raft_log, state = apply_in_a_cluster([data])
+    assert state.keys.get(b"/0").value == bytes(50_000)
+    assert raft_log.entries[0].data == data
+
+
+@pytest.mark.parametrize(("index", "term"), [(1, 1), (2, 1), (3, 2), (4, 1)])
+def test_sharing_an_entry_that_has_left_the_log_changes_nothing(index, term):
+    kept = log.Entry(3, 1, log.COMMAND, b"kept")
+    raft_log = log.Log(log.Position(2, 1), [kept])
+    raft_log.share_values(log.Entry(index, term, log.COMMAND, b"gone"), lambda: b"gone")
+    assert raft_log.entries == (kept,)
 
 
 def test_loading_a_snapshot_needs_little_more_than_its_values(tmp_path):
