@@ -240,6 +240,8 @@ class Node:
             self.world.committed(entry, self.core.term)
             if entry.kind == log.COMMAND:
                 self.state, _result = mvcc.apply(self.state, commands.decode(entry.data))
+                if entry.index % 2:  # as if the command had large values
+                    self.core.log.share_values(entry, lambda data=entry.data: data)
             self.applied = entry.index
             waiting = self.waiting.pop(entry.index, None)
             if waiting is not None and waiting[0] == entry.term:

@@ -179,6 +179,27 @@ async def test_follower_that_is_far_behind_receives_a_snapshot_in_chunks(
     assert len((await group.stores[away].scan(b"/k/")).items) == 30
 
 
+async def test_follower_catches_up_from_the_log_on_large_values_that_were_overwritten(
+    group: store_group.Group,
+) -> None:
+    leader = await group.leader()
+    away = next(name for name in group.members if name != leader)
+    await group.close(away)
+    values = [bytes([number]) * 50_000 for number in range(30)]
+    for value in values:
+        await group.put(leader, "/k", value)
+    await group.open(away)
+    watch, seen = group.stores[away].watch(b"/k", 1), []
+    while len(seen) < len(values):
+        batch = await asyncio.wait_for(watch.next(), WAIT_S)
+        assert batch.reset is None
+        seen += [event.item.value for event in batch.events]
+    assert seen == values
+    await group.close(away)
+    await group.open(away)
+    assert await group.stores[away].get(b"/k") == await group.stores[leader].get(b"/k")
+
+
 async def test_a_document_of_many_megabytes_replicates_without_a_change_of_leader(
     group: store_group.Group,
 ) -> None:

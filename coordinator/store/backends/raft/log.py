@@ -170,8 +170,8 @@ class Log:
             self._entries.append(entry)
 
     def share_values(self, entry: Entry, encode: Callable[[], bytes]) -> None:
-        """Keep `encode` in place of a command's data, provided that it reproduces the data exactly. It may not do so
-        if another version has encoded the command.
+        """Keep `encode` in place of a command's data, provided that it reproduces the data exactly. If another
+        version encoded the command, the bytes can differ, and the entry then stays unchanged.
         """
         if entry.index > self.prev.index and self.term_at(entry.index) == entry.term and encode() == entry.data:
             shared = _SharedEntry(entry.index, entry.term, len(entry.data), encode)

@@ -23,7 +23,8 @@ from coordinator.store.backends.raft import feature_levels, log, messages, pendi
 from coordinator.store.backends.raft.disk import recovery
 
 SMALL_TXN_OPERATIONS: Final = 8  # enough for a put together with the records that the coordinator adds to it
-SHARED_BYTES: Final = 4096  # for each operation; a smaller one would need too much memory in its decoded form
+MIN_SHARED_BYTES: Final = 4096  # per operation; below this average, a decoded command saves too little memory
+MAX_SHARED_BYTES: Final = 4 * 1024 * 1024  # per entry, because sharing encodes the command once more
 
 
 class _Prepared(msgspec.Struct, frozen=True):
@@ -101,7 +102,8 @@ class StateMachine:
             return result
         if (count := len(command.success) + len(command.failure)) > SMALL_TXN_OPERATIONS:
             self.bulk_operations += count
-        if self._log is not None and len(entry.data) > SHARED_BYTES * (count + len(command.compare)):
+        operations = count + len(command.compare)
+        if self._log is not None and 0 < operations * MIN_SHARED_BYTES <= len(entry.data) <= MAX_SHARED_BYTES:
             self._log.share_values(entry, functools.partial(commands.encode, command))
         return result
 

@@ -44,8 +44,8 @@ from tiercast import errors
 from tiercast.common import redaction
 
 SNAPSHOT_BYTES: Final = 32 * 1024 * 1024
-# The log is a second copy of its small values in memory, so it may reach only this share of the state. What it
-# overwrites counts twice, because the history holds the former values too. A smaller share would cost more snapshots.
+# The log keeps a second copy of small values in memory, so it may reach only this fraction of the state. What it
+# overwrites counts twice, because the history holds the former values too. A lower limit would cost more snapshots.
 LOG_SHARE: Final = 0.25
 SNAPSHOT_ENTRIES = 50_000  # a journal of this size is replayed in about a second at startup
 REPLAY_ENTRIES: Final = 1_000  # applied without a pause, which takes some tens of milliseconds
@@ -595,8 +595,8 @@ class Member:
         end, terms = loaded.header.end, loaded.header.terms
         if self.core.would_discard_committed(sender, end, terms):
             return
-        keeps_newer_entries = self.core.log.term_at(end.index) == end.term
-        await self.compactor.install(end, self.core.log.last if keeps_newer_entries else end)
+        log_contains_end = self.core.log.term_at(end.index) == end.term
+        await self.compactor.install(end, self.core.log.last if log_contains_end else end)
         self.machine.replace(end, loaded.state)
         self._snapshot_at, self._snapshot_size_bytes = end.index, loaded.state.size_bytes
         self._perform(self.core.handle(messages.SnapshotInstalled(sender, end, terms), self._clock.monotonic()))

@@ -59,6 +59,14 @@ def test_the_log_of_a_cluster_keeps_no_second_copy_of_large_values():
     assert used_bytes < 1.1 * state.size_bytes
 
 
+@pytest.mark.parametrize(("operations", "value_bytes"), [(0, 0), (1, 100), (100, 1000), (5, 1_000_000)])
+def test_entries_with_small_operations_and_very_large_entries_are_not_encoded_again(operations, value_bytes):
+    puts = tuple(commands.put(b"/%d" % key, bytes(value_bytes)) for key in range(operations))
+    data = commands.encode(commands.Txn(success=puts))
+    raft_log, _state = apply_in_a_cluster([data])
+    assert raft_log.entries[0].data is data
+
+
 def test_a_follower_gets_the_original_entries_after_their_values_were_overwritten():
     values = (b"a" * 50_000, b"small", b"b" * 50_000, b"c" * 50_000)
     encoded = [commands.encode(put(0, value)) for value in values]
