@@ -47,6 +47,11 @@ MEMORY_PHASES = {
     "overwriting_peak": "Peak while overwriting",
     "restart_peak": "Peak during a restart",
 }
+CLUSTER_MEMORY_PHASES = {
+    **{phase: MEMORY_PHASES[phase] for phase in ("empty", "filling_peak", "overwriting_peak")},
+    "outage_peak": "Peak while overwriting, with one standby stopped",
+    "return_peak": "Peak while that standby catches up",
+}
 CPU_TIMES = tuple(itertools.product(("put", "get"), {64: "64 clients", 1: "one client"}.items()))
 FAULTS = ("killed", "frozen", "unplugged", "paused for 3 s")
 
@@ -263,6 +268,14 @@ def _kv_memory(run: saved.Saved) -> Table:
     return table
 
 
+def _kv_cluster_memory(run: saved.Saved) -> Table:
+    cases = _list_cases(run, "memory_return_peak_mib")
+    table: list[Sequence[Cell]] = [("Memory", *(case.partition(", ")[2].capitalize() for case in cases))]
+    for phase, title in CLUSTER_MEMORY_PHASES.items():
+        table.append((title, *(_find(run, case, f"memory_{phase}_mib", _with_unit("MiB")) for case in cases)))
+    return table
+
+
 def _client_time(run: saved.Saved, client: str, members: int, row: str, store: str = "") -> Figure | None:
     return _find(run, python_client.describe_case(client, members) + store, f"{row}_p50_ms", _FINE_MS)
 
@@ -331,6 +344,7 @@ TABLES: Mapping[str, Source] = {
     "kv": Source("kv", _kv, ("etcd",)),
     "kv-restart": Source("kv-restart", _kv_restart, ("etcd",)),
     "kv-memory": Source("kv-memory", _kv_memory, ("etcd",)),
+    "kv-memory-cluster": Source("kv-memory", _kv_cluster_memory),
     "kv-import": Source("kv-import", _list_figure(("Import", "Time"), "import_s", _S)),
     "kv-python": Source("kv-python", _python_clients, ("etcd",)),
     "kv-python-etcd": Source("kv-python", functools.partial(_python_clients, store=", store in etcd"), ("etcd",)),

@@ -85,7 +85,7 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     "memory_percent",
     type=click.IntRange(1, 100),
     metavar="PERCENT",
-    help="Measure one member's memory instead, with this share of 1,900 large and of 450,000 small values.",
+    help="Measure the memory of the members instead, with this share of 1,900 large and of 450,000 small values.",
 )
 @click.option(
     "--import",
@@ -167,7 +167,7 @@ def kv(  # noqa: PLR0913 one for each option
         elif import_keys:
             result = runner.run(importing.measure(import_keys))
         elif restart_keys or memory_percent:
-            result = runner.run(_single_members(restart_keys, memory_percent or 0))
+            result = runner.run(_restart_or_memory(restart_keys, memory_percent or 0))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
             result += [] if local_only else runner.run(_failovers(wanted, failovers))
@@ -213,13 +213,15 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
     return result
 
 
-async def _single_members(restart_keys: int | None, memory_percent: int) -> list[measures.Measure]:
+async def _restart_or_memory(restart_keys: int | None, memory_percent: int) -> list[measures.Measure]:
     systems.check_extra()
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
-    from bench.kv import memory, restart  # noqa: PLC0415 they need an extra
+    from bench.kv import cluster_memory, memory, restart  # noqa: PLC0415 they need an extra
 
-    return await (restart.measure(restart_keys) if restart_keys else memory.measure(memory_percent / 100))
+    if restart_keys:
+        return await restart.measure(restart_keys)
+    return await memory.measure(memory_percent / 100) + await cluster_memory.measure(memory_percent / 100)
 
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:

@@ -41,27 +41,27 @@ async def _measure_member(member: single_members.Member, keys: int, value: bytes
     await member.wait_for_port()
     await asyncio.sleep(SETTLE_S)
     found = {"empty": load.anonymous_bytes(member.pids())}
-    found["filling_peak"] = await _peak_during(member, member.write_keys(keys, value))
+    found["filling_peak"] = await peak_during(member, member.write_keys(keys, value))
     found["filled"] = load.anonymous_bytes(member.pids())
     found["overwriting_peak"] = max(
-        [await _peak_during(member, member.write_keys(keys, value)) for _ in range(OVERWRITES)]
+        [await peak_during(member, member.write_keys(keys, value)) for _ in range(OVERWRITES)]
     )
     await member.kill()
     await asyncio.sleep(SETTLE_S)
     await member.start()
-    found["restart_peak"] = await _peak_during(member, _read_after_start(member, single_members.key(keys - 1), value))
+    found["restart_peak"] = await peak_during(member, read_after_start(member, single_members.key(keys - 1), value))
     await member.kill()
     return found
 
 
-async def _read_after_start(member: single_members.Member, key: bytes, value: bytes) -> None:
+async def read_after_start(member: single_members.Member, key: bytes, value: bytes) -> None:
     await member.wait_for_port()
     async with asyncio.timeout(single_members.LIMIT_S), etcd_client.connected(member.endpoint) as client:
         if await client.get(key) != value:
             raise observe.UnseenError(f"{member.name} has lost a key in a restart")
 
 
-async def _peak_during(member: single_members.Member, work: Awaitable[None]) -> int:
+async def peak_during(member: single_members.Member, work: Awaitable[None]) -> int:
     """Return the highest sample during some work and the pause after it."""
     ended = threading.Event()
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from bench import measures, saved
-from bench.kv import load, local, memory, python_client, restart, systems
+from bench.kv import cluster_memory, load, local, memory, python_client, restart, systems
 from tests.support import installation
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]
@@ -107,6 +107,16 @@ def test_the_memory_of_both_systems_is_measured_in_each_phase(monkeypatch) -> No
     assert len(found) == 10
     for system in (systems.LISTENER, "etcd"):
         assert found[system, "memory_filled_mib"] > found[system, "memory_empty_mib"] + 10
+
+
+@pytest.mark.etcd
+def test_the_memory_of_three_members_is_measured_except_while_a_member_is_stopped(monkeypatch) -> None:
+    monkeypatch.setattr(memory, "LOADS", ((200, 100 * 1024),))
+    found = {(one.case.partition(", ")[2], one.figure): one.value for one in asyncio.run(cluster_memory.measure(1.0))}
+    assert len(found) == 14
+    assert (cluster_memory.SERVERS["c3"], "memory_outage_peak_mib") not in found
+    for server in cluster_memory.SERVERS.values():
+        assert found[server, "memory_return_peak_mib"] > found[server, "memory_empty_mib"] + 10
 
 
 @pytest.mark.etcd

@@ -109,6 +109,11 @@ def save_every_section(tmp_path):
         for system, size in (("tiercast etcd listener", 30), ("etcd", 40))
         for phase in headline_tables.MEMORY_PHASES
     ]
+    sizes += [
+        (f"three members, {server}", f"memory_{phase}_mib", size)
+        for server, size in (("active coordinator", 50), ("standby", 45))
+        for phase in headline_tables.CLUSTER_MEMORY_PHASES
+    ]
     save_chain(tmp_path, file="kv-memory", figures=sizes)
     clients = python_client.to_figures(
         "get", 3, {"tiercast": 0.0005, "etcd3": 0.002, python_client.FASTEST: 0.001}, 0.0
@@ -128,6 +133,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert headline.update(tmp_path, pages) == []
     readme, manual = pages[0].read_text(), "".join(page.read_text() for page in pages[1:])
     assert "| 9 values of 1 B | Filled | 30 MiB | 40 MiB | 0.75 |" in manual
+    assert "| Peak while that standby catches up | 50 MiB | 45 MiB |" in manual
     assert "| 9 idle programs, etcd store | 12.5% | 10.0% | 2.5% |" in manual
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
     assert "| A change everywhere: CPU time of all machines | 6.0 s | Salt: 24.0 s | 0.25 |" in readme
