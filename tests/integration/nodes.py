@@ -11,7 +11,7 @@ from coordinator import names, role
 from coordinator.host import disk
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.roles import greeter_type, process_type
-from nodeagent.supervision import launcher
+from nodeagent.supervision import launcher, output
 from tests.integration import processes
 from tests.support import conditions, timers
 from tiercast.common import clock
@@ -93,6 +93,8 @@ class Node:
         return self.directory / f"{name}.log"
 
     def output(self, name: str) -> str:
+        """Return all that a program has printed, including what the worker's thread has not yet copied to the log."""
+        output.flush(str(self.log(name)))
         return self.log(name).read_text(encoding="utf-8") if self.log(name).exists() else ""
 
     def state(self) -> tuple[int, str, str, str]:

@@ -302,12 +302,13 @@ async def test_a_whole_tree_is_asked_before_anything_is_killed(tmp_path: pathlib
     works = 'trap "echo $0 ends; exit" TERM; echo up; while :; do sleep 0.05; done'
     waits = f"trap 'echo shell ends' TERM; sh -c '{works}' child"
     daemon = f"setsid env -i PATH=/usr/bin:/bin sh -c '{works}' daemon & exec sleep 1000"
-    for script, ends in ((f"sh -c '{works}' child; true", "child"), (waits, "child"), (daemon, "daemon")):
-        async with nodes.Node(tmp_path).life() as node:
+    cases = ((f"sh -c '{works}' child; true", "child"), (waits, "child"), (daemon, "daemon"))
+    for number, (script, ends) in enumerate(cases):
+        (directory := tmp_path / str(number)).mkdir()
+        async with nodes.Node(directory).life() as node:
             node.take(sh(script))
             await conditions.eventually(lambda: "up" in node.output("web1"))
         assert f"{ends} ends" in node.output("web1")
-        node.log("web1").unlink()
 
 
 @asynchronous
