@@ -47,7 +47,7 @@ def _verb(route: routes.Route) -> Verb:
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         request = decode(body, route.request)
         caller = await deploy_scope.authorize(ctx, caller, route, request)
-        if ctx.has_grace_timer and route.verb in _SHOW_PRESENCE:
+        if route.verb in _SHOW_PRESENCE:
             await returning.wait_for_first_reports(ctx)
         if may_wait and ctx.kv is not None and request.wait_s > 0:  # type: ignore[attr-defined]  # checked above
             with ctx.kv.ceilings.waits.hold(caller.name):

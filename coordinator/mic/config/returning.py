@@ -1,8 +1,8 @@
 """Lets a request wait for servers that are reconnecting, instead of treating them as offline.
 
-A server is disconnected for a second or two after its relay or the coordinator has moved. A change waits only if
-it would otherwise be rejected, and not for a server that has been disconnected for more than `LINKED_AGAIN_S` seconds.
-A view waits only on a new coordinator. No request waits for more than `PATIENCE_S` seconds.
+A server is disconnected for a second or two after its relay or the coordinator has moved. On a new coordinator, views,
+plans and changes wait for the first reports. Later, a change waits only if it would otherwise be rejected, and not for
+a server that has been disconnected for more than `LINKED_AGAIN_S` seconds. No wait exceeds `PATIENCE_S` seconds.
 """
 
 from collections.abc import Collection, Mapping
@@ -66,6 +66,8 @@ async def wait_for_first_reports(ctx: context.RequestContext) -> None:
     def is_unknown(one: names.ServerId) -> bool:
         return not ctx.convergence.facts[one].heard and health.server_condition(ctx, one).presence == conditions.OFFLINE
 
+    if not ctx.has_grace_timer:
+        return
     while not ctx.settled and ctx.step_down_reason is None and any(map(is_unknown, ctx.convergence.targets)):
         await ctx.notifier.wait()
 

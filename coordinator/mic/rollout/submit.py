@@ -94,6 +94,7 @@ async def submit(ctx: context.RequestContext, caller: context.Caller, change: re
     """
     _reject_if_isolated(ctx)
     policy.check_options(change.kind, change.options)
+    await returning.wait_for_first_reports(ctx)
     try:
         return await _submit(ctx, caller, change)
     except members.CopyNeededError as needed:
@@ -357,6 +358,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         application=arguments.application,
     )
     policy.check_options(change.kind, change.options)
+    await returning.wait_for_first_reports(ctx)
     if change.application:
         change, document = await _document_from_history(ctx, caller, change)
     else:

@@ -170,3 +170,19 @@ async def test_a_server_that_misses_the_grace_period_of_a_new_coordinator_is_off
     ask = lambda: linked.world.ask(linked.served, base.Verb.STATUS)  # noqa: E731
     _, answer = await linked.during(ask, linked.served.ctx.end_grace_period)
     assert [one["server"] for one in answer["rollout"]["absent"]] == ["n1"]
+
+
+def _greet(plain):
+    plain["roles"]["web1"]["params"]["environment"] = {"GREETING": "hello"}
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("connects", [True, False])
+@pytest.mark.parametrize("verb", [base.Verb.PLAN, base.Verb.APPLY, base.Verb.PREPARE])
+async def test_a_plan_of_a_new_coordinator_calls_a_server_offline_only_after_the_grace_period(verb, connects):
+    await _after_a_failover(linked := Linked())
+    source = base.Source(files=(mic_world.file(builders.modify(_greet)),))
+    request = base.Plan(source=source) if verb is base.Verb.PLAN else base.Apply(source=source)
+    meanwhile = linked.back if connects else linked.served.ctx.end_grace_period
+    code, answer = await linked.during(lambda: linked.world.ask(linked.served, verb, request), meanwhile)
+    assert (code, "offline n1" in str(answer)) == ("", not connects), answer
