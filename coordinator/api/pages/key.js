@@ -1,6 +1,6 @@
 // The page of one key: its value, when it expires, and its history. Values may be confidential, so they are shown only on request.
 
-import { banner, buttons, card, empty, facts, keepCurrent, tried } from "./components.js";
+import { banner, buttons, card, empty, facts, keepCurrent, tried, trouble } from "./components.js";
 import { asked } from "./confirm.js";
 import { h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
@@ -20,17 +20,18 @@ export async function key(main, { about, query, who }) {
   const name = fullName(about.join("/"));
   const [alert, details, content, past] = [h("div", { role: "alert" }), h("div", {}), h("div", {}), h("div", {})];
   const isWritable = mayWrite(who, name);
-  let [item, history, isEditing, isShown, latest, drawnRevision, isSecret] = [null, false, false, false, 0, -1, false];
+  let [item, history, isEditing, isShown, started, applied, drawnRevision, isSecret] = [null, false, false, false, 0, 0, -1, false];
 
-  const report = (message) => show(alert, message && banner("good", message));
+  // The key is read again first, so that the user's next action starts from the value that has just been written.
+  const report = async (message) => show(alert, message && [banner("good", message), await load().then(() => null, trouble)]);
   const edit = () => {
     if (item?.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
     isEditing = true;
     show(content, card("", keyEditor(item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret }, async (message) => {
+      await report(message);
       isEditing = false;
       drawValue();
       content.querySelector("#edit-key")?.focus();
-      await tried(alert, () => report(message), load)();
     })));
     content.querySelector("textarea").focus();
   };
@@ -39,7 +40,7 @@ export async function key(main, { about, query, who }) {
     if (!await asked([`This writes the value of store revision ${entry.revision} as a new change. ${remark}`, valueDifference(base, entry)], "Revert")) return;
     const revision = await changeKey(entry.key, base?.mod_revision ?? 0, { op: "put", value: entry.value, lease }, entry.encoding);
     if (!revision) throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
-    report(`The key was reverted to the value of store revision ${entry.revision}.`);
+    await report(`The key was reverted to the value of store revision ${entry.revision}.`);
     alert.scrollIntoView({ block: "nearest" });
   }, load);
 
@@ -54,13 +55,13 @@ export async function key(main, { about, query, who }) {
   }
   // The value and the history may be large, so they are read again only after a change.
   async function load() {
-    const request = (latest += 1);
+    const request = (started += 1);
     const { items, schema } = await browse(name, { limit: 1 });
     const summary = items.find((one) => one.key === name);
     const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision || isSecret !== Boolean(schema?.is_secret);
     const [current, changes] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item, history];
-    if (request !== latest) return;
-    [item, history, isSecret] = [current, changes, Boolean(schema?.is_secret)];
+    if (request < applied) return;
+    [item, history, isSecret, applied] = [current, changes, Boolean(schema?.is_secret), request];
     for (const one of [item, ...history?.entries ?? []]) if (one) one.is_secret = isSecret;
     const expires = item && expiry(summary?.lease === item.lease ? summary : item);
     refresh(details, item && card("", facts([["Size", size(sizeOf(item))], ["Store revision", String(item.mod_revision)],

@@ -1,6 +1,7 @@
 """A browser on the pages of keys, and a program that uses the same keys."""
 
 import base64
+import contextlib
 
 from playwright.async_api import expect
 
@@ -39,3 +40,12 @@ class Keys:
 
     async def expect(self, text):
         await expect(self.page.get_by_role("main")).to_contain_text(text)
+
+    @contextlib.asynccontextmanager
+    async def intercepting_reloads(self, handler):
+        """Pass the first request of each reload of the page's data to a route handler."""
+        await self.page.route("**/kv/browse?*", handler)
+        try:
+            yield
+        finally:
+            await self.page.unroute_all(behavior="ignoreErrors")

@@ -1,10 +1,11 @@
 """The pages of keys in Chromium, with a real coordinator."""
 
+import anyio
 import pytest
 from playwright.async_api import expect
 
 from tests.integration.web.key_pages import HOSTILE, Keys
-from tests.support import browser, mic_world, simulated_chain
+from tests.support import browser, conditions, mic_world, simulated_chain
 from tiercast.api import base, kv, people
 
 pytestmark = [
@@ -171,3 +172,55 @@ async def test_a_wrong_flag_is_traced_to_its_author_and_reverted_unless_it_has_c
     await keys.person.go("key/unrecorded")
     await keys.expect("or run tiercast kv configure PREFIX --history")
     assert keys.person.wrong == []
+
+
+async def test_a_change_is_reported_only_when_the_next_edit_starts_from_it(keys):
+    async def delay(route):
+        await anyio.sleep(0.5)
+        await route.continue_()
+
+    field = keys.page.get_by_role("textbox", name="Value")
+    first = await keys.put("flags/slow", "first")
+    await keys.edit("flags/slow", "first", "second")
+    async with keys.intercepting_reloads(delay):
+        await keys.click("Save")
+        await keys.expect("The key was saved")
+        await keys.click("Edit")
+        assert await field.input_value() == "second"
+        await keys.click("Cancel")
+        await keys.click(f"Revert to this value of revision {first}")
+        await keys.click("Revert")
+        await keys.expect("The key was reverted")
+        await keys.click("Edit")
+        assert await field.input_value() == "first"
+
+
+async def test_a_saved_value_is_shown_although_the_periodic_reload_has_started_meanwhile(keys):
+    async def hold(route):
+        held.append(route)
+
+    held = []
+    await keys.put("overtaken", "first")
+    await keys.edit("overtaken", "first", "second")
+    async with keys.intercepting_reloads(hold):
+        await conditions.eventually(lambda: len(held) == 1, "a periodic reload", browser.WITHIN_S)
+        await keys.click("Save")
+        await conditions.eventually(lambda: len(held) == 2, "the reload after saving", browser.WITHIN_S)
+        await held[0].continue_()
+        await conditions.eventually(lambda: len(held) == 3, "the next periodic reload", browser.WITHIN_S)
+        await held[1].continue_()
+        await keys.expect("The key was saved")
+        await keys.click("Edit")
+        assert await keys.page.get_by_role("textbox", name="Value").input_value() == "second"
+        await held[2].continue_()
+
+
+async def test_a_saved_value_is_reported_even_if_it_cannot_be_read_again(keys):
+    await keys.put("unreadable", "first")
+    await keys.edit("unreadable", "first", "second")
+    async with keys.intercepting_reloads(lambda route: route.abort()):
+        await keys.click("Save")
+        await keys.expect("The web server does not respond")
+        await keys.expect("The key was saved")
+    assert (await keys.get("unreadable"))["value"] == "second"
+    keys.person.wrong.clear()  # the browser logs the failed request
