@@ -29,6 +29,7 @@ FORMATS_SHA256 = {
     releases.V0_8: "fe8e78eb4ff0865caf31504dcdd2e8d3e2f6fb6d8179b8a118f6d34e1f6ca3e7",
     releases.V0_9: "23411e056ac837cc1dce6ba448b45ca11f6c94c2cd736d131777428aacdc111c",
     releases.V0_10: "a7dfe283e750b8737133ddf391a61b1bad6527bf8230e411ddca9be261c3c19d",
+    releases.V0_11: "627b1f0719cec100c28249d191ec0c3431de857d549fcabd3d0ebfca5dbaa50e",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
