@@ -25,6 +25,7 @@ RELEASES: Final = {
     10: "0.9.0",
     11: "0.10.0",
     12: "0.11.0",
+    13: "0.12.0",
 }
 """The first release that supports each protocol version."""
 

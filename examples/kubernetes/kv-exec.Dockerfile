@@ -8,8 +8,8 @@
 # The program gets the key shop/colour as the variable SHOP_COLOUR, and is restarted when a key changes.
 ARG APP=debian:13-slim
 FROM python:3.13-slim AS installer
-COPY tiercast-0.11.0.tar.zst /
-RUN python3 /tiercast-0.11.0.tar.zst
+COPY tiercast-0.12.0.tar.zst /
+RUN python3 /tiercast-0.12.0.tar.zst
 
 FROM ${APP}
 COPY --from=installer /opt/tiercast /opt/tiercast
