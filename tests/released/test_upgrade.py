@@ -15,7 +15,7 @@ from tests.released import check, releases, session, surface, surface_diff
 from tests.support import installation
 
 END_S = 30.0
-IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings"}
+IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings", "owned"}
 """One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 
 

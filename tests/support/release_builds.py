@@ -99,5 +99,5 @@ class Builder:
 if __name__ == "__main__":
     wheels.fetch(CHECKOUT, WHEELS, [pinned()[1], PLATFORM])
     released(releases.V0_4, "/usr/bin/python3")
-    for one in (*UPGRADABLE, releases.V0_6, releases.V0_10):
+    for one in (*UPGRADABLE, releases.V0_6, releases.V0_11):
         released(one)
