@@ -84,6 +84,7 @@ REFERRAL_RETRY_S = 10.0  # how often an unassigned server asks for referrals whi
 # Supervision.
 CRASHES_UNTIL_LAST_GOOD = 3
 CRASH_WINDOW_S = 60.0
+PROBATION_S = 60.0  # a program that has been ready for this long has not failed because of its settings
 RESTART_BACKOFF_MIN_S = 0.2
 RESTART_BACKOFF_MAX_S = 30.0
 STOP_TIMEOUT_S = 10.0
