@@ -7,8 +7,9 @@ them have failed, the cause lies elsewhere, and the next start takes the newest 
 Invariants:
 
 - Values are in use only after the program has become ready with them, and no longer once they are suspected.
-- Values are saved only after the program has been ready with them for `STABLE_S`, unless no others are saved.
-- The newest values are rejected only after older ones have worked, and only until those fail too.
+- Values are saved only after the program has been ready with them for `PROBATION_S`, unless no others are saved.
+- The newest values are rejected at their second failure or at a missed start timeout, and only until the older ones
+  fail too. From then on, and after a clean exit, a rejection needs a run of older values that outlasts the failure.
 - Rejected values are tried again after growing delays, because the failure may have had another cause.
 """
 
@@ -19,7 +20,8 @@ from typing import Generic, Protocol, TypeVar
 
 import msgspec
 
-STABLE_S = 60.0  # a program that has been ready for this long has not failed because of its values
+from tiercast.common import limits
+
 SETTLE_S = 0.5  # so that the puts of one script cause one restart
 LONGEST_SETTLE_S = 2.0  # keys that never stop changing still reach the program
 MARGIN_S = 3.0  # by which a run must outlast a failed one, because no two runs take the same time
@@ -49,6 +51,8 @@ class Verdict(enum.Enum):
 
     UNRELATED = enum.auto()
     """The values have worked before, and no others are worth an attempt."""
+    TRY_AGAIN = enum.auto()
+    """The values have failed once, which can be bad luck, and the next start takes them again."""
     TRY_OTHERS = enum.auto()
     """The values may be the cause, and the next start takes others."""
     ALL_FAILED = enum.auto()
@@ -66,7 +70,8 @@ class Failure(msgspec.Struct, frozen=True):
 class Fallback(Generic[V]):
     """The settings of one program under one release. All times are seconds of a monotonic clock.
 
-    After each call, the caller stores `saved` with `is_saved_stable`, and reports `in_use` and `rejection`.
+    After each call, the caller stores `saved` with `is_saved_stable`, and reports `in_use`, `suspicion` and
+    `rejection`.
     """
 
     def __init__(self, saved: V | None, ready_timeout_s: float = math.inf, *, is_saved_stable: bool = True) -> None:
@@ -86,13 +91,18 @@ class Fallback(Generic[V]):
         self._replaced: V | None = None
         self._failed: list[Mapping[str, str]] = []
         self._started_at = self._ready_at = self._retry_at = self._first_change_at = self._settled_at = math.inf
-        self._is_stable = self._have_all_failed = False
+        self._is_stable = self._have_all_failed = self._has_newest_failed = False
         self._retries = 0
 
     @property
     def can_start(self) -> bool:
         """Whether there are any values."""
         return bool(self._candidates())
+
+    @property
+    def suspicion(self) -> str:
+        """How the program has failed with newest values that it has neither rejected nor proved since, if it has."""
+        return self.failure.reason if self.failure and not self.rejection and self.in_use is None else ""
 
     @property
     def is_on_probation(self) -> bool:
@@ -126,17 +136,18 @@ class Fallback(Generic[V]):
         """The time from which the program should be restarted with other values. It may be infinite."""
         if self.running is None:
             return math.inf
-        return self._retry_at if _same(self.running, self._choose()) else self._settled_at
+        return max(self._retry_at, self._stable_at()) if _same(self.running, self._choose()) else self._settled_at
 
     @property
     def due_at(self) -> float:
         """The next time, apart from `restart_at`, at which `advance` has something to do. It may be infinite."""
-        return min(self._abandon_at(), self._proof_at(), math.inf if self._is_stable else self._ready_at + STABLE_S)
+        return min(self._abandon_at(), self._proof_at(), math.inf if self._is_stable else self._stable_at())
 
     def on_values(self, values: V, now: float, delay_s: float = 0.0) -> None:
         """Record the newest values. A restart that they need is due `delay_s` after they have settled."""
         if not _same(values, self.newest):
-            self._failed, self._retries, self._have_all_failed = [], 0, False
+            self._failed, self._retries = [], 0
+            self._have_all_failed = self._has_newest_failed = False
             self._clear_failure()
             if self._first_change_at == math.inf:
                 self._first_change_at = now + delay_s
@@ -174,7 +185,7 @@ class Fallback(Generic[V]):
         """Take note of the time for which the program has run, and return the step that is due."""
         if now >= self._proof_at():
             self._conclude(now)
-        if now >= self._ready_at + STABLE_S:
+        if now >= self._stable_at():
             self._mark_stable()
         if now >= self._abandon_at():
             return Step.ABANDON
@@ -195,24 +206,30 @@ class Fallback(Generic[V]):
         self._mark_stable()
         self._end_run()
 
-    def on_failure(self, reason: str, now: float) -> Verdict:
-        """End a run because the program has exited, could not be started or has not become ready."""
+    def on_failure(self, reason: str, now: float, *, is_clean: bool = False) -> Verdict:
+        """End a run because the program has exited, could not be started, has failed its probe or has not become ready.
+        `is_clean` stands for the exit code 0, with which the program may end all its runs.
+        """
         self.advance(now)
         failed, is_on_probation, ready_s = self.running, self.is_on_probation, max(0.0, now - self._ready_at)
+        can_fall_back, is_late = self.can_fall_back, now >= self._abandon_at()
         self._end_run()
         if failed is None or not is_on_probation:
             return Verdict.UNRELATED
         self.in_use = None
+        if _same(failed, self.newest):
+            self.failure = Failure(reason, min(limits.PROBATION_S, 2 * ready_s + MARGIN_S))
+            is_first, self._has_newest_failed = not self._has_newest_failed, True
+            if can_fall_back and is_first and not is_late:
+                return Verdict.TRY_AGAIN
+            if can_fall_back and not is_clean:
+                self._reject(now)
         self._failed.append(failed.variables)
         if _same(failed, self._replaced):
             self._replaced = None
-        if _same(failed, self.newest):
-            self.failure = Failure(reason, min(STABLE_S, 2 * ready_s + MARGIN_S))
-        else:
-            self.rejection, self._retry_at = "", math.inf
         if any(values.variables not in self._failed for values in self._candidates()):
             return Verdict.TRY_OTHERS
-        self._failed, self.rejection, self._have_all_failed = [], "", True
+        self._failed, self.rejection, self._retry_at, self._have_all_failed = [], "", math.inf, True
         return Verdict.ALL_FAILED
 
     def _candidates(self) -> list[V]:
@@ -226,6 +243,9 @@ class Fallback(Generic[V]):
         """A slow program is left alone unless other values could help it."""
         return self._started_at + self.ready_timeout_s if self.has_other_values and not self.is_ready else math.inf
 
+    def _stable_at(self) -> float:
+        return self._ready_at + limits.PROBATION_S
+
     def _proof_at(self) -> float:
         if self.failure is None or self._retry_at < math.inf:
             return math.inf
@@ -233,14 +253,17 @@ class Fallback(Generic[V]):
 
     def _conclude(self, now: float) -> None:
         """Decide about the newest values, because the current run has outlasted their failure."""
-        assert self.failure is not None
         if _same(self.running, self.newest):
             self.in_use = self.running
             self._clear_failure()
         else:
-            self.rejection = self.failure.reason
-            self._retry_at = now + RETRIES_S[min(self._retries, len(RETRIES_S) - 1)]
-            self._retries += 1
+            self._reject(now)
+
+    def _reject(self, now: float) -> None:
+        assert self.failure is not None
+        self.rejection = self.failure.reason
+        self._retry_at = now + RETRIES_S[min(self._retries, len(RETRIES_S) - 1)]
+        self._retries += 1
 
     def _mark_stable(self) -> None:
         if self.running is not None and not self._is_stable:

@@ -26,10 +26,8 @@ class DeferredSettings(live.Settings[_M]):
         self._saved: live.Converted[_M] | None = None
         self._confirmed: live.Converted[_M] | None = None
         self._rejected: live.Converted[_M] | None = None
-        self._reason = self._postponed = ""
+        self._reason = self._postponed = self._failure = ""
         self._has_failed = False
-        self._is_local = isinstance(source, sources.Published)
-        """Only a server agent is told about restarts, because an older coordinator would reject the field."""
 
     @property
     def latest(self) -> live.Converted[_M]:
@@ -75,6 +73,16 @@ class DeferredSettings(live.Settings[_M]):
             self._rejected = None
         self._report()
 
+    def note_failure(self, reason: str, *, is_last: bool = False) -> None:
+        """Say how the program has failed without rejecting its settings. The reason holds until the next call, which
+        may give an empty one, and is reported while no settings are confirmed. `is_last` sends the last report.
+        """
+        with self._lock:
+            self._failure, self._has_failed = reason, is_last
+            if is_last:
+                self._confirmed = self._rejected = None
+        self._report()
+
     def postpone(self, reason: str) -> None:
         """Say why the program has not tried the latest settings. The reason holds until the next call, which may give
         an empty one, and is reported whenever the latest settings are neither confirmed nor rejected.
@@ -105,12 +113,13 @@ class DeferredSettings(live.Settings[_M]):
                 self._rejected = new
             elif not self._has_failed:
                 self._rejected = None
-            status = self._status_of(self._confirmed.snapshot) if self._confirmed else reports.Status()
+            confirmed = self._confirmed
+            status = self._status_of(confirmed.snapshot) if confirmed else reports.Status(reason=self._failure)
             if self._rejected is not None:
                 status = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
             elif self._confirmed is not new:
                 status = status._replace(postponed=self._postponed)
-            self._in_use = status._replace(restarts=self._is_local)
+            self._in_use = status._replace(restarts=True)
 
 
 def _are_equal(one: live.Converted[_M] | None, other: live.Converted[_M] | None) -> bool:

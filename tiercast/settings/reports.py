@@ -109,7 +109,7 @@ class Reporter:
         self._interrupt_wait()
 
     def close(self, *, has_failed: bool = False) -> None:
-        """Send the last report. It has a rejection only if that is why the program ends."""
+        """Send the last report. It has a rejection or a reason only if that is why the program ends."""
         if not self.is_closed:
             self._keeps_rejection, self.is_closed = has_failed, True
             self._interrupt_wait()
@@ -132,7 +132,7 @@ class Reporter:
     def _next_ack(self, *, is_last: bool = False) -> readers.Ack:
         number, status = next(self._numbers), self._get_status()  # in this order, so a higher number is never older
         self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
-        status = Status() if is_last and not self._keeps_rejection else status
+        status = Status(restarts=status.restarts) if is_last and not self._keeps_rejection else status
         return readers.Ack(
             prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,

@@ -167,10 +167,11 @@ class RoleSettings:
         if is_clean and not is_suspected and fallback.running is fallback.newest and now - self._started_at >= BATCH_S:
             fallback.on_finished(now)
         else:
-            fallback.on_failure(masking.masker_for_log(self._context.log_path).mask_text(reason), now)
-        if is_suspected:
-            self._is_switching = True
-            self._note(f"returning to earlier settings from {self._feed.prefix}, because the program has failed")
+            masked = masking.masker_for_log(self._context.log_path).mask_text(reason)
+            is_repeated = fallback.on_failure(masked, now, is_clean=is_clean) is settings_fallback.Verdict.TRY_AGAIN
+            if is_suspected:
+                self._is_switching, step = True, "retrying the same" if is_repeated else "returning to earlier"
+                self._note(f"{step} settings from {self._feed.prefix}, because the program has failed")
         self._changed()
         return is_suspected
 
@@ -329,7 +330,7 @@ class RoleSettings:
             revision=used.revision if used else 0,
             keys=len((latest if reason else used or latest).keys),
             rejected=latest.revision if reason else 0,
-            reason=_fit(reason),
+            reason=_fit(reason or fallback.suspicion),
             postponed="" if reason else _fit(self._postponed),
         )
 

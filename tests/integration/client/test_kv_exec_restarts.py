@@ -22,13 +22,14 @@ COMMAND = """if True:
     from coordinator.cli import main
     from coordinator.cli.commands.keys.settings import program_runs
     from coordinator.host import settings_fallback
+    from tiercast.common import limits
     from tiercast.settings import reports
     if os.isatty(0):
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = settings_fallback.MARGIN_S = 0.05
     program_runs.RECHECK_S = 0.05
     program_runs.random.uniform = max
-    settings_fallback.STABLE_S = float(os.environ.get("STABLE_S", 3600))
+    limits.PROBATION_S = float(os.environ.get("PROBATION_S", 3600))
     reports.EXIT_S = 60
     main.main()
 """
@@ -118,7 +119,7 @@ def test_values_that_were_cached_only_for_lack_of_others_are_rejected_at_each_st
 
 def test_the_cache_takes_values_that_have_lasted_and_a_later_failure_is_no_rejection(till):
     till.put("good")
-    process = till.start("--cache", "cache", STABLE_S="0")
+    process = till.start("--cache", "cache", PROBATION_S="0")
     till.await_report(state="current")
     till.put("lasting")
     conditions.until(lambda: till.cached() == "lasting")
@@ -139,22 +140,47 @@ def test_with_ready_the_program_returns_to_the_last_good_values_also_after_a_fre
     (till.directory / "crash").touch()
     till.await_report(state="rejected", revision=good, rejected=wrong)
     process.terminate()
-    assert (read_lines(process, 2), process.wait()) == (["good", ""], 143)
+    assert (read_lines(process, 3), process.wait()) == (["wrong", "good", ""], 143)
     process = till.start("--cache", "cache", *READY)
-    assert read_lines(process, 2) == ["wrong", "good"]
+    assert read_lines(process, 3) == ["wrong", "wrong", "good"]
     till.await_report(state="rejected", revision=good, pid=process.pid)
     till.await_report(state="current", revision=till.put("good-2"))
     assert till.cached() == "good"
 
 
-def test_a_program_that_stops_being_ready_without_exiting_has_rejected_the_values(till):
-    good = till.put("good")
-    process = till.start("--cache", "cache", *READY)
+def test_with_ready_a_program_that_has_failed_once_says_so_until_its_second_attempt_has_worked(till):
+    till.put("good")
+    script = "echo $URL; [ $URL = unlucky ] && mkdir failed && exit 9; exec sleep 600"
+    (till.directory / "ready-good").touch()
+    process = till.start("--ready-timeout", "10m", *READY, program=("sh", "-c", script))
     till.await_report(state="current")
-    till.await_report(state="current", revision=(wrong := till.put("good-at-first")))
-    (till.directory / "ready-good-at-first").unlink()
-    assert "no longer ready" in till.await_report(state="rejected", revision=good, rejected=wrong)["reason"]
-    assert (read_lines(process, 3), till.cached()) == (["good", "good-at-first", "good"], "good")
+    unlucky = till.put("unlucky")
+    assert read_lines(process, 3) == ["good", "unlucky", "unlucky"]
+    conditions.until(lambda: "code 9" in str(till.listed()))
+    till.await_report(state="waiting", revision=0, rejected=0, restarts=True)
+    (till.directory / "ready-unlucky").touch()
+    till.await_report(state="current", revision=unlucky, reason="")
+
+
+def test_without_ready_a_run_that_succeeds_proves_its_values(till):
+    for url, code, cached in (("one", 0, "one"), ("two", 0, "two"), ("three", 1, "two")):
+        till.put(url)
+        process = till.start("--cache", "cache", program=("sh", "-c", f"exit {code}"))
+        assert (process.wait(), till.cached()) == (code, cached)
+
+
+def test_a_program_that_twice_stops_being_ready_without_exiting_has_rejected_the_values(till):
+    good, ready = till.put("good"), till.directory / "ready-hangs"
+    process = till.start("--cache", "cache", "--ready-timeout", "10m", *READY)
+    till.await_report(state="current")
+    wrong = till.put("hangs")
+    for _ in range(2):
+        ready.touch()
+        till.await_report(state="current", revision=wrong)
+        ready.unlink()
+        conditions.until(lambda: "no longer ready" in str(till.listed()))
+    till.await_report(state="rejected", revision=good, rejected=wrong)
+    assert (read_lines(process, 4), till.cached()) == (["good", "hangs", "hangs", "good"], "good")
 
 
 def test_a_program_without_other_values_is_restarted_if_it_stops_being_ready(till):
@@ -179,7 +205,7 @@ def test_a_program_that_fails_with_all_values_ends_the_command_with_its_exit_cod
     process = till.start(*READY, program=program)
     till.await_report(state="current")
     newest = till.put("other")
-    assert (process.wait(), read_lines(process, 4)) == (7, ["good", "other", "good", ""])
+    assert (process.wait(), read_lines(process, 5)) == (7, ["good", "other", "other", "good", ""])
     assert "older settings too" in till.await_report(state="rejected", rejected=newest)["reason"]
 
 

@@ -30,12 +30,13 @@ def after_change(values=NEW):
 
 
 def after_rejection():
-    """Return a state machine that has rejected NEW at 120 s."""
+    """Return a state machine that has rejected NEW at 102 s."""
     fallback = after_change()
-    fallback.start(100)
-    assert fallback.on_failure("exited", 101) is Verdict.TRY_OTHERS
-    assert run(fallback, 101) == OLD
-    fallback.advance(120)
+    for now, verdict in ((100, Verdict.TRY_AGAIN), (101, Verdict.TRY_OTHERS)):
+        assert fallback.start(now) == NEW
+        assert fallback.on_failure("exited", now + 1) is verdict
+    assert (fallback.rejection, fallback.suspicion) == ("exited", "")
+    assert run(fallback, 102) == OLD
     assert (fallback.rejection, fallback.in_use) == ("exited", OLD)
     return fallback
 
@@ -60,15 +61,47 @@ def test_first_values_are_saved_as_soon_as_the_program_is_ready():
     assert (fallback.failure.reason, fallback.rejection, fallback.in_use) == ("exited", "", None)
 
 
-def test_rejection_waits_until_the_old_values_have_outlasted_the_failure():
+def after_second_attempt():
+    """Return a state machine whose program has failed once with NEW, and has outlasted that run at 138 s."""
     fallback = after_change()
     run(fallback, 100)
-    assert fallback.on_failure("exited", 115) is Verdict.TRY_OTHERS
-    assert fallback.in_use is None
-    assert run(fallback, 115) == OLD
-    fallback.advance(131)
-    assert (fallback.rejection, fallback.due_at) == ("", 138)
+    assert fallback.on_failure("exited", 115) is Verdict.TRY_AGAIN
+    assert run(fallback, 115) == NEW
+    fallback.advance(137)
+    assert (fallback.suspicion, fallback.rejection, fallback.in_use, fallback.due_at) == ("exited", "", None, 138)
     fallback.advance(138)
+    assert (fallback.suspicion, fallback.rejection, fallback.in_use) == ("", "", NEW)
+    return fallback
+
+
+def test_one_crash_costs_one_restart_with_the_same_values():
+    fallback = after_second_attempt()
+    assert (fallback.advance(1000), fallback.saved) == (None, NEW)
+
+
+def test_second_failure_rejects_the_values_even_if_it_comes_later_than_the_first():
+    fallback = after_second_attempt()
+    assert fallback.on_failure("killed", 180) is Verdict.TRY_OTHERS
+    assert (fallback.rejection, fallback.start(180)) == ("killed", OLD)
+
+
+def test_other_values_get_a_second_attempt_of_their_own():
+    fallback = after_rejection()
+    fallback.on_values(THIRD, 120)
+    fallback.on_stop(121)
+    fallback.start(121)
+    assert fallback.on_failure("exited", 122) is Verdict.TRY_AGAIN
+
+
+def test_clean_exits_are_a_rejection_only_if_the_old_values_outlast_them():
+    fallback = after_change()
+    for now in (100, 115):
+        assert run(fallback, now) == NEW
+        fallback.on_failure("exited", now + 15, is_clean=True)
+    assert run(fallback, 130) == OLD
+    fallback.advance(152)
+    assert fallback.rejection == ""
+    fallback.advance(153)
     assert fallback.rejection == "exited"
 
 
@@ -76,6 +109,7 @@ def test_program_that_is_not_ready_in_time_is_abandoned_only_if_there_are_other_
     fallback = after_change()
     fallback.start(100)
     assert (fallback.advance(129), fallback.advance(130)) == (None, Step.ABANDON)
+    assert (fallback.on_failure("late", 130), fallback.rejection) == (Verdict.TRY_OTHERS, "late")
     alone = settings_fallback.Fallback(None, ready_timeout_s=30)
     alone.on_values(NEW, 0)
     alone.start(0)
@@ -86,11 +120,15 @@ def test_rejection_is_withdrawn_if_the_old_values_fail_too():
     fallback = after_rejection()
     assert fallback.on_failure("exited", 125) is Verdict.ALL_FAILED
     assert (fallback.rejection, fallback.start(126)) == ("", NEW)
+    fallback.on_failure("exited", 127)
+    assert (fallback.rejection, run(fallback, 127)) == ("", OLD)
+    fallback.advance(140)
+    assert fallback.rejection == "exited"
 
 
 def test_rejected_values_are_tried_again_and_accepted_if_they_work():
     fallback = after_rejection()
-    assert (fallback.advance(419), fallback.advance(420)) == (None, Step.RESTART)
+    assert (fallback.advance(401), fallback.advance(402)) == (None, Step.RESTART)
     fallback.on_stop(420)
     assert run(fallback, 420) == NEW
     assert (fallback.rejection, fallback.in_use) == ("exited", OLD)
@@ -105,7 +143,7 @@ def test_delay_before_the_next_attempt_grows():
     fallback.on_failure("exited", 421)
     run(fallback, 421)
     fallback.advance(434)
-    assert (fallback.rejection, fallback.restart_at) == ("exited", 434 + 3600)
+    assert (fallback.rejection, fallback.restart_at) == ("exited", 421 + 3600)
 
 
 def test_revert_ends_a_rejection_without_a_restart():
@@ -124,10 +162,10 @@ def test_values_that_a_quick_change_has_replaced_are_the_first_fallback():
     run(fallback, 100)
     fallback.on_values(THIRD, 120)
     fallback.on_stop(121)
-    for now, expected in ((121, THIRD), (122, NEW)):
+    for now, expected in ((121, THIRD), (122, THIRD), (123, NEW)):
         assert fallback.start(now) == expected
-        assert fallback.on_failure("exited", now + 1) is Verdict.TRY_OTHERS
-    assert fallback.start(123) == OLD
+        fallback.on_failure("exited", now + 1)
+    assert (fallback.start(124), fallback.rejection) == (OLD, "exited")
 
 
 def test_run_that_completes_its_work_proves_its_values():
@@ -148,11 +186,11 @@ def test_changes_in_quick_succession_cause_one_restart_after_the_delay():
 def test_failures_are_put_down_to_the_values_only_until_all_values_have_failed():
     fallback = after_change()
     suspected = []
-    for now in range(100, 104):
+    for now in range(100, 105):
         fallback.start(now)
         suspected.append(fallback.can_fall_back)
         fallback.on_failure("exited", now + 1)
-    assert suspected == [True, False, False, False]
+    assert suspected == [True, True, False, False, False]
 
 
 def test_values_that_were_saved_for_lack_of_others_are_still_on_probation_after_a_fresh_start():

@@ -113,7 +113,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
             _replace_process(words, program_runs.build_environment(console, latest.settings))
         runner = program_runs.Runner(console, words, settings, restarts)
         code = runner.run()
-    if runner.has_rejected:  # `--wait` could succeed if that report were lost, so it gets more time than others
+    if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
         is_sent = threading.Event()
         reports.after_last_reports(source, is_sent.set)
         is_sent.wait()

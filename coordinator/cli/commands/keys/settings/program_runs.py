@@ -16,7 +16,7 @@ from coordinator.cli import session
 from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.host import settings_fallback
 from tiercast import errors
-from tiercast.common import wording
+from tiercast.common import limits, wording
 from tiercast.settings import deferred, live
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
@@ -26,6 +26,10 @@ CHECK_PAUSE_S = 0.5
 RECHECK_S = 2.0  # between the checks of a ready program, for as long as its values are on probation
 RECHECKS = 3  # this many failures in a row count against the values, as for the probe of a role
 _POLL_S = 0.1
+_NEXT_ATTEMPTS = {
+    settings_fallback.Verdict.TRY_AGAIN: "trying the same settings once more",
+    settings_fallback.Verdict.TRY_OTHERS: "trying other settings",
+}
 
 _Converted = live.Converted[dict[str, str]]
 
@@ -72,8 +76,8 @@ class Runner:
         self._fallback = settings_fallback.Fallback(
             saved and self._to_values(saved), options.ready_timeout_s, is_saved_stable=is_proven
         )
-        self.has_rejected = False
-        """Whether the last run has ended with a rejection."""
+        self.has_failed = False
+        """Whether the last report tells of a failure or a rejection."""
         self._reported: object = None
         self._starts = 0
         self._started_at = self._check_at = math.inf
@@ -159,28 +163,36 @@ class Runner:
 
     def _on_exit(self, command: user_command.UserCommand, received: list[int]) -> int | None:
         code, now, fallback = kv_programs.exit_code(command.process.returncode), time.monotonic(), self._fallback
-        if _is_requested_exit(command, received, code) or not (code or self._options.ready):
+        if _is_requested_exit(command, received, code):
             return kv_programs.exit_code(command.wait())
         self._take_latest()
+        if not (code or self._options.ready):
+            fallback.on_finished(now)
+            self._report()
+            return kv_programs.exit_code(command.wait())
         failed, earlier, run_s = fallback.running, fallback.failure, now - self._started_at
         assert failed is not None
-        verdict = fallback.on_failure(reason := f"the program exited with code {code} after {run_s:.1f} s", now)
-        tries_others = verdict is settings_fallback.Verdict.TRY_OTHERS and bool(self._options.ready)
-        is_soon_after_restart = self._starts > 1 and run_s < settings_fallback.STABLE_S
+        reason = f"the program exited with code {code} after {run_s:.1f} s"
+        verdict = fallback.on_failure(reason, now, is_clean=not code)
+        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready else None
+        is_soon_after_restart = self._starts > 1 and run_s < limits.PROBATION_S
         is_suspect = verdict is not settings_fallback.Verdict.UNRELATED or is_soon_after_restart
-        self.has_rejected = is_suspect and not tries_others
-        if self.has_rejected:
-            if earlier is not None and fallback.newest is not None:
+        has_rejected = is_suspect and not next_attempt
+        self.has_failed = has_rejected or bool(code and not next_attempt)
+        if has_rejected:
+            if earlier is not None and fallback.newest is not None and fallback.newest.variables != failed.variables:
                 failed, reason = fallback.newest, f"{earlier.reason}, and fails with older settings too"
             self._settings.reject(failed.converted, reason, is_last=True)
         else:
             self._report()
-        command.stopping |= tries_others  # a daemon of the failed run could hold the port
+            if self.has_failed:
+                self._settings.note_failure(reason, is_last=True)
+        command.stopping |= bool(next_attempt)  # a daemon of the failed run could hold the port
         command.wait()
-        if tries_others and not _must_end(received):
-            self._console.message(f"warning: {self._describe_failure(failed, reason)}; trying other settings")
+        if next_attempt and not _must_end(received):
+            self._console.message(f"warning: {self._describe_failure(failed, reason)}; {next_attempt}")
             return None
-        if self.has_rejected:  # the problem of a role quotes the last line of its log
+        if has_rejected:  # the problem of a role quotes the last line of its log
             self._console.message(self._describe_failure(failed, reason))
         return code
 
@@ -192,8 +204,8 @@ class Runner:
             self._describe_failure(self._fallback.running, reason),
             min([*self._relapses, time.monotonic()]),
         )
-        if self._fallback.on_failure(reason, failed_at) is settings_fallback.Verdict.TRY_OTHERS:
-            self._console.message(f"warning: {message}; trying other settings")
+        if next_attempt := _NEXT_ATTEMPTS.get(self._fallback.on_failure(reason, failed_at)):
+            self._console.message(f"warning: {message}; {next_attempt}")
         elif self._relapses:
             self._console.message(f"warning: {message}; starting it again")
         else:  # the program may merely be slow
@@ -235,6 +247,7 @@ class Runner:
             fallback.in_use,
             fallback.newest,
             fallback.rejection,
+            fallback.suspicion,
             is_delayed,
         )
         if state == self._reported:
@@ -248,6 +261,7 @@ class Runner:
             settings.reject(fallback.newest.converted, fallback.rejection)
         else:
             settings.withdraw_rejection()
+        settings.note_failure(fallback.suspicion)
 
 
 def _must_end(received: list[int]) -> bool:
