@@ -1,6 +1,6 @@
 """Defines the requests with which programs acknowledge their settings, and with which users list those programs."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -16,7 +16,10 @@ INVALID_SITE = "invalid_site"
 STATES = (REJECTED, CALLBACK_FAILED, WAITING, FAILED, BASE, INVALID_SITE, DOWN, SILENT, UNKNOWN, CURRENT)
 """The states of a program, in the order in which they need attention. `Readers` describes and counts each of them."""
 
+TURN_S = 600.0  # a replica that has vanished during its turn, perhaps because of the values, keeps the turn this long
+
 _Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=2**31)]
 
 
 class SecretsInUse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -27,6 +30,38 @@ class SecretsInUse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The field `state` of the last folder of secrets that the program has accepted or rejected."""
     versions: dict[_Name, Annotated[int, msgspec.Meta(ge=0, lt=2**53)]] | None = None
     """The versions in use, by their names in the folder. Null if they are unknown."""
+
+
+class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """The state of a replica that takes turns with others to restart for new values."""
+
+    name: _Name = ""
+    """The name of the replica set. A server agent takes it from the document instead."""
+    phase: Literal["idle", "asking", "holding"] = "idle"
+    running: _Name = ""
+    """A digest of the values with which the program runs. It covers the `state` of secrets, and not their values."""
+    wanted: _Name = ""
+    """A digest of the newest values."""
+    ready_s: _Seconds | None = None
+    """If the program is ready, for how long it has been so without interruption."""
+    asking_s: _Seconds = 0.0
+    """For how long the replica has been asking for a turn."""
+    is_trying: bool = False
+    """Whether the program runs with the newest values, and would return to others after a failure."""
+    is_suspect: bool = False
+    """Whether the program has failed with the newest values, and has neither rejected nor proved them since."""
+    has_rejected: bool = False
+    """Whether the program itself has tried and rejected the newest values."""
+
+
+class TurnDecision(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to a replica that asks for a turn."""
+
+    is_granted: bool = False
+    is_rejected: bool = False
+    """Whether another replica has rejected the values."""
+    reason: str = ""
+    """For which replica this one waits. With a grant, it is a warning for the program's log."""
 
 
 class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -62,6 +97,13 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """The site at which a client of the coordinator runs, if the client knows it."""
     restarts: bool = False
     """Whether the program is restarted for each change, and can still reject the change within a minute."""
+    ready_timeout_s: _Seconds = 0.0
+    """How long the program may take to become ready. It is sent only while the latest keys are not confirmed."""
+    turn: Turn | None = None
+
+    @property
+    def awaits_turn(self) -> bool:
+        return not self.closed and self.turn is not None and self.turn.phase == "asking" and not self.turn.has_rejected
 
 
 class Acked(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +111,7 @@ class Acked(msgspec.Struct, frozen=True, kw_only=True):
     """When the program should report again if nothing changes."""
     warning: str | msgspec.UnsetType = msgspec.UNSET
     """A text that the program should log once."""
+    turn: TurnDecision | msgspec.UnsetType = msgspec.UNSET
 
 
 class ListReaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -115,6 +158,12 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """If that role is ready, a time for which it has been so without interruption. The agent counts from the first
     listing that has found the role ready.
     """
+    awaits_turn: bool = False
+    """Whether the program has not tried the current values, because its replicas take turns. If it is `rejected`,
+    another replica has rejected the values.
+    """
+    ready_timeout_s: float = 0.0
+    """How long a waiting program may take to become ready after a restart, or 0 if that is not known."""
 
 
 class Readers(msgspec.Struct, frozen=True, kw_only=True):
