@@ -33,7 +33,7 @@ PARAMETERS = {
     "ready": "#probes",
     "health": "#probes",
     "stop": "#stopping",
-    "settings": "settings.md#settings-of-a-role",
+    "settings": "settings-sites.md#settings-of-a-role",
     "restart_when": "../how-to/rollouts.md#let-a-program-postpone-its-restart",
     "start_after": "#start-and-stop-order",
     "limits": "#resource-limits",
