@@ -51,12 +51,6 @@ def _search(value: object, shape: key_shapes.Shape, path: findings.Path) -> Iter
                 yield from _search(item, shape.child(name), (*path, name))
 
 
-def is_union(checker: checking.Checker, folder: bytes) -> bool:
-    """Return whether a folder under the checker's prefix may be a union with a tag."""
-    path = folder[len(checker.prefix) :].decode(errors="replace").split("/")[:-1]
-    return any("discriminator" in part for part in checker.shape.at(path[: key_tree.MAX_DEPTH]).parts)
-
-
 def compare(
     old: checking.Checker | None, stored: Mapping[bytes, bytes], new: checking.Checker, result: Mapping[bytes, bytes]
 ) -> tuple[list[checking.Problem], list[checking.Problem]]:

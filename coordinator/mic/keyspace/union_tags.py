@@ -1,5 +1,6 @@
-"""Rejects a write that would leave a union in an owned folder without its tag.
+"""Rejects a put or a schema that would leave a union in an owned folder without its tag.
 
+A delete alone always passes, so that the keys of a union can be deleted one by one, in any order.
 The check reads the union's other keys, and only a guarded transaction keeps them from changing meanwhile.
 """
 
@@ -38,14 +39,9 @@ async def check(store: port.Store, owned: owned_folders.OwnedFolders, branch: Se
 
 
 def _suspects(checker: checking.Checker, writes: Sequence[_Write]) -> set[bytes]:
-    """Return the prefixes of the unions whose tag the writes may delete, or do not set themselves."""
+    """Return the prefixes of the unions in which the writes put a key, but not the tag."""
     puts = {one.key: one.value for one in writes if isinstance(one, commands.Put)}
-    ends = (key for one in writes if isinstance(one, commands.Delete) for key in (one.key, one.end))
-    folders = {key.rpartition(b"/")[0] + b"/" for key in ends if key.startswith(checker.prefix)}
-    return {
-        *discriminators.missing(checker, puts).values(),
-        *(one for one in folders if discriminators.is_union(checker, one)),
-    }
+    return set(discriminators.missing(checker, puts).values())
 
 
 async def _read(store: port.Store, place: bytes) -> list[port.KeyValue]:

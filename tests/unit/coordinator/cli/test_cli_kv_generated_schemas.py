@@ -119,7 +119,7 @@ async def test_a_folder_that_already_lacks_a_discriminator_draws_a_warning(world
     assert "warning" not in (await world.kv_apply("storage: {kind: disk}", "--yes")).stderr
 
 
-async def test_no_request_can_take_the_discriminator_from_a_union(world):
+async def test_no_put_can_leave_a_union_without_its_discriminator(world):
     async def put(name, value, code=""):
         await world.call(base.Verb.KV_PUT, kv.Put(key=f"shop/{name}", value=value), code)
 
@@ -131,10 +131,16 @@ async def test_no_request_can_take_the_discriminator_from_a_union(world):
         world.served.ctx.kv._check_put(commands.put(b"/kv/shop/storage/path", b"/a"))
     await put("storage/kind", "disk")
     await put("storage/path", "/a")
-    for words in (("shop/storage/kind",), ("shop/storage/k", "--prefix", "--yes")):
-        done = await world.tiercast("kv", "del", *words)
-        assert (done.exit, "expected a value for 'kind'" in done.stderr) == (64, True), done
-    assert (await world.tiercast("kv", "del", "shop/storage/", "--prefix", "--yes")).exit == 0
+    assert (await world.kv_apply("storage: {path: /a}", "--yes", "--prune")).exit == 3
+
+
+@pytest.mark.parametrize("names", [("kind", "path"), ("path", "kind")])
+async def test_the_keys_of_a_union_can_be_deleted_one_by_one(world, names):
+    await world.own(SHOP, {"storage/kind": "disk", "storage/path": "/a"})
+    for name in names:
+        done = await world.tiercast("kv", "del", f"shop/storage/{name}")
+        assert done.exit == 0, done
+    assert "storage" not in (await world.tiercast("kv", "get", "shop/", "--prefix")).out
 
 
 def test_the_values_of_a_site_need_the_discriminator_too():
