@@ -46,7 +46,8 @@ def main(arguments: Sequence[str]) -> int:
         return _EXIT_USAGE
     try:
         with contextlib.redirect_stdout(sys.stderr):  # the module may print something
-            schema = models.describe(_load(arguments[0]))
+            schema = models.describe(model := _load(arguments[0]))
+            sys.stderr.writelines(f"warning: {one}\n" for one in models.find_warnings(model))
     except errors.UsageError as error:
         sys.stderr.write(f"error: {error.message}\n" + (error.hint and f"hint: {error.hint}\n"))
         return _EXIT_USAGE

@@ -284,13 +284,15 @@ class Settings(closable.Closable, Generic[_M]):
         if old is None or not self._is_running or old.snapshot.texts.keys() != new.snapshot.texts.keys():
             self._warn_of_defaults(new.snapshot.texts, old.snapshot.texts if old and self._is_running else None)
         self._on_valid(new)
-        self._rejection = None if not new.snapshot.secrets.kept else self._reject_removal(new.snapshot)
+        self._rejection, kept = None, new.snapshot.secrets.kept
+        if kept:
+            self._log_removal(new.snapshot.secrets)
         if snapshot.is_stale:
             stale = errors.UnreachableError("the coordinator has not confirmed this server's keys for over a minute")
             self._log_error(stale, f"using the server's copy, which has revision {snapshot.revision}")
-        elif self.error is not None and self._rejection is None:
+        elif self.error is not None and not kept:
             _LOG.info("the settings in %s are current again", self.prefix)
-        self._replace_state(new, clears_error=not snapshot.is_stale and self._rejection is None)
+        self._replace_state(new, clears_error=not snapshot.is_stale and not kept)
 
     def _convert_change(self, old: Converted[_M] | None, snapshot: sources.Snapshot) -> Converted[_M]:
         """Convert the successor of a snapshot. A running program keeps a removed secret instead of its default."""
@@ -312,13 +314,12 @@ class Settings(closable.Closable, Generic[_M]):
             settings = self._convert(snapshot)
         return Converted(settings, snapshot)
 
-    def _reject_removal(self, snapshot: sources.Snapshot) -> Rejection:
-        names = _listed([snapshot.secrets.prefix + name for name in snapshot.secrets.kept])
-        reason = f"a default would replace a removed secret ({names})"
+    def _log_removal(self, secrets: sources.Secrets) -> None:
+        """The program has taken the keys, so it reports no rejection. Its versions show that it keeps a secret."""
+        reason = f"a default would replace a removed secret ({_listed([secrets.prefix + one for one in secrets.kept])})"
         hint = "set the secret again, or restart the program to use the default"
         error = models.InvalidSettingsError(f"invalid settings in {self.prefix}: {reason}", hint=hint)
         self._log_error(error, "keeping the secret's last value")
-        return Rejection(snapshot, reason)
 
     def _replace_state(self, new: Converted[_M], *, clears_error: bool = False) -> None:
         old, self._state, self.error = self._state, new, None if clears_error else self.error

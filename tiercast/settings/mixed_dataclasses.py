@@ -65,6 +65,29 @@ def _parts(kind: object, above: tuple[object, ...] = ()) -> Iterator[object]:
         yield from _parts(part, (*above, kind))
 
 
+def find_unclear_bytes(model: type) -> Iterator[str]:
+    """Yield a warning for each field with `bytes` whose annotation does not say whether its value is base64."""
+    classes = tuple(dict.fromkeys(filter(_is_dataclass, _parts(model))))
+    for owner in classes:
+        hints = typing.get_type_hints(owner, include_extras=True)
+        for field in dataclasses.fields(owner):
+            if _has_unclear_bytes([*_parts(hints[field.name], classes), field.default]):
+                yield (
+                    f"{owner.__name__}.{field.name} has `bytes` beside pydantic's aliases or constraints, so the "
+                    f"version of Tiercast and the other fields decide whether it is read as base64; {_BYTES_ADVICE}"
+                )
+
+
+def _is_dataclass(part: object) -> typing.TypeGuard[type]:
+    return isinstance(part, type) and dataclasses.is_dataclass(part)
+
+
+def _has_unclear_bytes(parts: list[object]) -> bool:
+    pydantic = sys.modules["pydantic"]
+    is_encoded = any(isinstance(one, pydantic.EncodedBytes) for one in parts)
+    return any(one is bytes for one in parts) and not is_encoded and repr(pydantic.Field()) not in map(repr, parts)
+
+
 def core_schema(model: type) -> Any:  # noqa: ANN401 pydantic is optional
     """Return pydantic's description of the class, in which a field may have any type."""
     wrapped = model | None  # only this way does a dataclass take a configuration
@@ -112,9 +135,8 @@ class _Field:
         self._name, self._advice = f"{owner.__name__}.{name}", _BYTES_ADVICE if bytes in parts else _ADVICE
         self._by_msgspec = functools.partial(model_fields.convert_with_msgspec, kind=hint)
         self._is_marked = is_new or any(map(_needs_pydantic, [owner, *parts]))
-        is_settled = is_new or repr(sys.modules["pydantic"].Field()) in map(repr, parts)
-        self._has_unclear_bytes = any(one is bytes for one in parts) and not is_settled
-        classes = [one for one in parts if isinstance(one, type) and dataclasses.is_dataclass(one)]
+        self._has_unclear_bytes = not is_new and _has_unclear_bytes(parts)
+        classes = filter(_is_dataclass, parts)
         self._has_marked_class = any(_needs_pydantic(part) for one in classes for part in _parts(one))
         """Pydantic would accept an instance that msgspec has built, without a look at its fields."""
         self._has_meta = any(isinstance(one, msgspec.Meta) for one in parts) and not self._has_marked_class

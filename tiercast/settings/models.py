@@ -14,7 +14,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import key_shapes, key_tree, redaction, wording
-from tiercast.settings import base_settings, mixed_dataclasses, model_fields, model_schemas, reasons
+from tiercast.settings import base_settings, child_signals, mixed_dataclasses, model_fields, model_schemas, reasons
 
 _M = TypeVar("_M")
 _UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
@@ -46,6 +46,13 @@ class _Library(NamedTuple):
 def describe(model: type) -> dict[str, Any]:
     """Return the JSON Schema for a model's folder. Raises `UsageError` for an unsupported class."""
     return _choose_library(model, has_aliases=False).schema
+
+
+def find_warnings(model: type) -> list[str]:
+    """Return the warnings about a supported class that need no keys."""
+    library = _choose_library(model, has_aliases=False)
+    is_mixed = library.validator is not None and not hasattr(model, "__pydantic_validator__")
+    return [*library.warnings, *(mixed_dataclasses.find_unclear_bytes(model) if is_mixed else ())]
 
 
 def _choose_library(model: type, *, has_aliases: bool) -> _Library:
@@ -123,7 +130,7 @@ class Model(Generic[_M]):
                 if self._ignores_unknown:
                     _find_unknown(document, self._shape, remove=True)
                 try:
-                    with model_fields.converting() as self._notes:
+                    with model_fields.converting() as self._notes, child_signals.unblocked():
                         settings = self._validate(document)
                 except Exception as error:  # noqa: BLE001 a model's own validator may raise anything
                     faults = faults or list(reasons.explain(error, self._validators, has_secrets=self.has_secrets))

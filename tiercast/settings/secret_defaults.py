@@ -22,13 +22,14 @@ def replaced(
     convert: Callable[[Mapping[str, str]], object],
 ) -> list[str]:
     """Return the names of the removed secrets that have left a default in `settings`, the result of `texts`. The other
-    secrets have left null or nothing, which is how an administrator revokes access.
+    secrets have left null, an empty text or nothing, which is how an administrator revokes access.
     """
     names = []
     for name in sorted(removed):
         for restored in ({name: removed[name]}, removed):  # a validator may demand several secrets together
             with contextlib.suppress(errors.TiercastError):
-                if not _has_lost_value(convert({**texts, **restored}), settings, _DEPTH):
+                is_revoked = _has_lost_value(before := convert({**texts, **restored}), settings, _DEPTH)
+                if not is_revoked and (removed[name] or before != settings):  # the secret may have been empty too
                     names.append(name)
                 break
     return names
@@ -37,12 +38,19 @@ def replaced(
 def _has_lost_value(old: object, new: object, depth: int) -> bool:
     if new is None or new is msgspec.UNSET:
         return old is not new
+    if _is_empty_text(new):
+        return not _is_empty_text(old)
     before, after = _children(old), _children(new)
     if after.keys() < before.keys():
         return True
     return depth > 0 and any(
         _has_lost_value(before[one], after[one], depth - 1) for one in before.keys() & after.keys()
     )
+
+
+def _is_empty_text(value: Any) -> bool:  # noqa: ANN401 a text, or a secret type such as `SecretStr`
+    text = value.get_secret_value() if hasattr(type(value), "get_secret_value") else value
+    return isinstance(text, str | bytes | bytearray) and not text
 
 
 def find(value: object, path: tuple[str, ...] = (), *, is_default: bool = False) -> Iterator[str]:

@@ -348,6 +348,53 @@ def test_no_thread_of_the_settings_takes_a_signal_that_a_forked_worker_blocks(cl
     assert subprocess.run(command, env=environment, check=False).returncode == 0
 
 
+@pytest.mark.parametrize("is_postponed", [False, True])
+def test_the_processes_of_a_validator_take_the_signal_that_their_worker_postpones(
+    client, folder, environment, is_postponed
+):
+    program = f"""
+        import dataclasses, multiprocessing, os, signal, subprocess, sys, tiercast
+        from tests.support import conditions
+        is_worker = False
+        def send_postponed_signal():
+            if {is_postponed}:
+                os.kill(os.getpid(), signal.SIGTERM)
+        def terminate_self():
+            signal.raise_signal(signal.SIGTERM)
+        @dataclasses.dataclass
+        class Pool:
+            size: int
+            def __post_init__(self):
+                if not is_worker or self.size == 1:
+                    return
+                words = [sys.executable, "-SIc", "import signal; signal.raise_signal(signal.SIGTERM)"]
+                send_postponed_signal()
+                child = multiprocessing.get_context("fork").Process(target=terminate_self)
+                child.start()
+                child.join()
+                codes = [child.exitcode, subprocess.call(words)]
+                codes.append(os.waitstatus_to_exitcode(os.waitpid(os.posix_spawn(words[0], words, {{}}), 0)[1]))
+                status = os.system("kill $PPID" if {is_postponed} else "kill $$")
+                codes += [] if {is_postponed} else [os.waitstatus_to_exitcode(status)]
+                send_postponed_signal()
+                self.codes = set(codes)
+        client = tiercast.Client()
+        settings = client.settings("{folder}", Pool)
+        if os.fork():
+            sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+        is_worker = True
+        settings.current
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM] if {is_postponed} else [])
+        client.put("{folder}size", "2")
+        conditions.until(lambda: settings.current.size == 2 or settings.error)
+        assert settings.current.codes == {{-signal.SIGTERM}}, settings.current.codes
+        assert (signal.SIGTERM in signal.sigpending()) == {is_postponed}
+    """
+    client.put(f"{folder}size", "1")
+    command = [sys.executable, "-W", "ignore", "-c", textwrap.dedent(program)]
+    assert subprocess.run(command, env=environment, check=False).returncode == 0
+
+
 def test_the_master_of_uwsgi_is_not_counted(client, folder, monkeypatch):
     monkeypatch.setattr(reports.threads, "is_in_uwsgi_master", lambda: True)
     with client.settings(folder, Pool) as settings:
@@ -474,7 +521,9 @@ def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(
         client.put(f"{folder}size", "1")
         conditions.until(lambda: settings.current == Keys(size=1, signing=PASSWORD, visitor=None))
         assert f"{folder}signing" in settings.error.message
-        assert f"{folder}signing" in await_states(system, folder, "rejected")[0]["reason"]
+        await_states(system, folder, "current")
+        status = system.request(base.Verb.SECRET_STATUS, secrets.Query(prefix=folder))
+        assert uses(status["programs"]) == [("signing", 1, "removed")]
 
         caplog.clear()
         client.settings(folder, Keys, secrets=folder).close()

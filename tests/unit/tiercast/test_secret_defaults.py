@@ -43,6 +43,13 @@ class Typed:
     key: pydantic.SecretStr = DEFAULT
 
 
+class Optional(pydantic.BaseModel):
+    text: str = ""
+    data: bytes = b""
+    hidden: pydantic.SecretStr = pydantic.SecretStr("")
+    key: str = "dev"
+
+
 class Compact(msgspec.Struct, rename="upper"):
     key: str = "dev"
     visitor: str | None = None
@@ -56,6 +63,7 @@ class Compact(msgspec.Struct, rename="upper"):
         (Shop, [], [], ["proxy/user", "proxy/password"]),
         (Shop, [], ["admins/ann"], ["visitors/ann"]),
         (Shop, ["admins/bob"], [], ["admins/ann"]),
+        (Optional, [], ["key"], ["text", "data", "hidden"]),
         (Plain, [], ["key"], ["visitor"]),
         (Compact, [], ["KEY"], ["VISITOR"]),
         (None, ["user"], [], ["password"]),
@@ -65,6 +73,11 @@ def test_only_a_secret_that_leaves_a_value_is_replaced(model, remaining, replace
     convert = (models.Model(model, has_secrets=True) if model else settings_variables.Variables("")).convert
     texts, removed = dict.fromkeys(remaining, "text"), dict.fromkeys(replaced + revoked, "horse")
     assert secret_defaults.replaced(convert(texts), texts, removed, convert) == replaced
+
+
+def test_an_empty_secret_is_replaced_only_by_a_default_that_is_not_empty():
+    convert = models.Model(Optional, has_secrets=True).convert
+    assert secret_defaults.replaced(convert({}), {}, {"text": "", "hidden": "", "key": ""}, convert) == ["key"]
 
 
 @pytest.mark.parametrize(

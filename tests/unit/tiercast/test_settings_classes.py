@@ -87,6 +87,29 @@ def test_bytes_that_the_releases_read_differently_draw_a_warning(kind, expected)
 
 
 @pytest.mark.parametrize(
+    ("model", "fields"),
+    [
+        (mixed(bytes), ["Shop.f"]),
+        (mixed(dict[str, bytes] | None), ["Shop.f"]),
+        (mixed(Annotated[bytes, pydantic.Field(min_length=1)]), ["Shop.f"]),
+        (mixed(list[dataclasses.make_dataclass("Inner", [("key", bytes)])]), ["Inner.key"]),
+        (mixed(Annotated[bytes, pydantic.Field()]), []),
+        (mixed(Annotated[bytes, pydantic.Field(min_length=1), pydantic.Field()]), []),
+        (mixed(pydantic.Base64Bytes), []),
+        (dataclasses.make_dataclass("Shop", [("f", bytes)]), []),
+        (pydantic.create_model("Shop", f=(bytes, ...), size=(pydantic.PositiveInt, 1)), []),
+    ],
+)
+def test_the_schema_command_warns_of_bytes_beside_a_constraint(model, fields, monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "shop_settings", types.SimpleNamespace(Shop=model))
+    assert schema.main(["shop_settings:Shop"]) == 0
+    out, warnings = capsys.readouterr()
+    assert json.loads(out) == models.describe(model)
+    assert [line.split()[1] for line in warnings.splitlines()] == fields
+    assert warnings.count("`pydantic.Base64Bytes`") == len(fields)
+
+
+@pytest.mark.parametrize(
     ("kind", "texts", "place"),
     [
         (dt.timedelta, {"f": "30", "size": "0"}, "size"),
