@@ -10,13 +10,15 @@ Invariants:
 - Values are saved only after the program has been ready with them for `PROBATION_S`, unless no others are saved.
 - The newest values are rejected at their second failure or at a missed start timeout, and only until the older ones
   fail too. From then on, and after a clean exit, a rejection needs a run of older values that outlasts the failure.
+- If the folder returns to the good values from before a change, the values of that change are withdrawn. They are not
+  saved, and no start takes them, unless they become the newest values again.
 - Rejected values are tried again after growing delays, because the failure may have had another cause.
 """
 
 import enum
 import math
 from collections.abc import Mapping
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -25,6 +27,7 @@ from tiercast.common import limits
 SETTLE_S = 0.5  # so that the puts of one script cause one restart
 LONGEST_SETTLE_S = 2.0  # keys that never stop changing still reach the program
 MARGIN_S = 3.0  # by which a run must outlast a failed one, because no two runs take the same time
+PREVIOUS_S = 24 * 3600.0  # a later return to the previous values is an ordinary change
 RETRIES_S = (300.0, 3600.0, 6 * 3600.0, 24 * 3600.0)  # each attempt interrupts a working program; the last one repeats
 
 
@@ -67,15 +70,24 @@ class Failure(msgspec.Struct, frozen=True):
     """For how long a later run must be ready to show that it does not fail in the same way."""
 
 
+class Previous(NamedTuple, Generic[V]):
+    """The good values that the saved ones have replaced."""
+
+    values: V
+    until: float
+
+
 class Fallback(Generic[V]):
     """The settings of one program under one release. All times are seconds of a monotonic clock.
 
-    After each call, the caller stores `saved` with `is_saved_stable`, and reports `in_use`, `suspicion` and
-    `rejection`.
+    After each call, the caller stores `saved` with `is_saved_stable` and `previous`, and reports `in_use`, `suspicion`
+    and `rejection`.
     """
 
     def __init__(self, saved: V | None, ready_timeout_s: float = math.inf, *, is_saved_stable: bool = True) -> None:
         self.saved = saved
+        self.previous: Previous[V] | None = None
+        """The caller sets what it has stored before it passes the first values."""
         self.newest: V | None = None
         self.running: V | None = None
         """The values of the current run, or None between two runs."""
@@ -91,7 +103,7 @@ class Fallback(Generic[V]):
         self._replaced: V | None = None
         self._failed: list[Mapping[str, str]] = []
         self._started_at = self._ready_at = self._retry_at = self._first_change_at = self._settled_at = math.inf
-        self._is_stable = self._have_all_failed = self._has_newest_failed = False
+        self._is_stable = self._is_run_withdrawn = self._have_all_failed = self._has_newest_failed = False
         self._retries = 0
 
     @property
@@ -149,13 +161,14 @@ class Fallback(Generic[V]):
             self._failed, self._retries = [], 0
             self._have_all_failed = self._has_newest_failed = False
             self._clear_failure()
+            self._withdraw_change(values, now)
             if self._first_change_at == math.inf:
                 self._first_change_at = now + delay_s
             longest_at = self._first_change_at + LONGEST_SETTLE_S
             self._settled_at = min(max(now, self._first_change_at) + SETTLE_S, longest_at)
         self.newest = values
         if _same(values, self.running):
-            self.running, self._first_change_at = values, math.inf
+            self.running, self._first_change_at, self._is_run_withdrawn = values, math.inf, False
             if self.is_ready and self.failure is None:
                 self.in_use = values
         elif self.running is not None and _same(values, self.in_use):
@@ -168,7 +181,7 @@ class Fallback(Generic[V]):
         if now >= self._retry_at:
             self._failed, self._retry_at = [], math.inf
         self.running, self._started_at, self._first_change_at = self._choose(), now, math.inf
-        self._ready_at, self._is_stable = math.inf, False
+        self._ready_at, self._is_stable, self._is_run_withdrawn = math.inf, False, False
         return self.running
 
     def on_ready(self, now: float) -> None:
@@ -186,7 +199,7 @@ class Fallback(Generic[V]):
         if now >= self._proof_at():
             self._conclude(now)
         if now >= self._stable_at():
-            self._mark_stable()
+            self._mark_stable(now)
         if now >= self._abandon_at():
             return Step.ABANDON
         return Step.RESTART if now >= self.restart_at else None
@@ -194,7 +207,7 @@ class Fallback(Generic[V]):
     def on_stop(self, now: float) -> None:
         """End a run that the caller has stopped on purpose."""
         self.advance(now)
-        if self.is_ready and _same(self.running, self.in_use):
+        if self.is_ready and _same(self.running, self.in_use) and not self._is_run_withdrawn:
             self._replaced = self.running
         self._end_run()
 
@@ -203,7 +216,7 @@ class Fallback(Generic[V]):
         self.on_ready(now)
         if self._proof_at() < math.inf:
             self._conclude(now)
-        self._mark_stable()
+        self._mark_stable(now)
         self._end_run()
 
     def on_failure(self, reason: str, now: float, *, is_clean: bool = False) -> Verdict:
@@ -265,11 +278,23 @@ class Fallback(Generic[V]):
         self._retry_at = now + RETRIES_S[min(self._retries, len(RETRIES_S) - 1)]
         self._retries += 1
 
-    def _mark_stable(self) -> None:
-        if self.running is not None and not self._is_stable:
-            self.saved, self._replaced = self.running, None
-            self._is_stable = self.is_saved_stable = True
-            self._have_all_failed = False
+    def _withdraw_change(self, values: V, now: float) -> None:
+        """If the folder has returned to good values, forget those that have come after them."""
+        if self.previous is not None and now < self.previous.until and _same(values, self.previous.values):
+            self.saved, self.is_saved_stable, self.previous = values, True, None
+        if self.is_saved_stable and _same(values, self.saved):
+            self._replaced, self._is_run_withdrawn = None, True
+        elif _same(values, self._replaced):
+            self._is_run_withdrawn = True
+
+    def _mark_stable(self, now: float) -> None:
+        self._is_stable, self._have_all_failed = True, False
+        if self.running is None or self._is_run_withdrawn:
+            return
+        good = (self._replaced, self.saved if self.is_saved_stable else None)
+        if (before := next((one for one in good if one and not _same(one, self.running)), None)) is not None:
+            self.previous = Previous(before, now + PREVIOUS_S)
+        self.saved, self.is_saved_stable, self._replaced = self.running, True, None
 
     def _clear_failure(self) -> None:
         self.failure, self.rejection, self._retry_at = None, "", math.inf

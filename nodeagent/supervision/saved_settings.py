@@ -13,6 +13,7 @@ import msgspec
 
 from coordinator.host import logs, safe_files
 from tiercast.common import atomic_file, redaction
+from tiercast.settings import cache_file
 
 FOLDER = "settings"
 CACHE_VARIABLE = "TIERCAST_SETTINGS_CACHE"
@@ -21,24 +22,16 @@ _CACHE_BYTES = 64 * 1024 * 1024  # far more than a folder of settings, and littl
 _LOG = logs.Log("settings")
 
 
-class Saved(msgspec.Struct, frozen=True):
-    """The keys of a folder at one store revision."""
-
-    prefix: str
-    revision: int
-    keys: dict[str, str | None]
-    is_provisional: bool = False
-    """Whether the values were saved only because there were no others."""
-
-
 class _Header(msgspec.Struct):
     prefix: str
 
 
-def load(server_directory: pathlib.Path, identity: str, prefix: str) -> Saved | None:
+def load(server_directory: pathlib.Path, identity: str, prefix: str) -> cache_file.Cached | None:
     """Return a role's saved values of a folder. If they exist but are unusable, log the reason."""
     try:
-        saved = msgspec.json.decode((server_directory / FOLDER / f"{identity}.json").read_bytes(), type=Saved)
+        saved = msgspec.json.decode(
+            (server_directory / FOLDER / f"{identity}.json").read_bytes(), type=cache_file.Cached
+        )
     except FileNotFoundError:
         return None
     except (OSError, ValueError) as error:
@@ -47,7 +40,7 @@ def load(server_directory: pathlib.Path, identity: str, prefix: str) -> Saved | 
     return saved if saved.prefix == prefix else None
 
 
-def store(server_directory: pathlib.Path, identity: str, saved: Saved) -> None:
+def store(server_directory: pathlib.Path, identity: str, saved: cache_file.Cached) -> None:
     """Save a role's values durably. Raises `OSError` on failure."""
     atomic_file.make_directories(server_directory / FOLDER)
     atomic_file.replace(server_directory / FOLDER, f"{identity}.json", msgspec.json.encode(saved), durable=True)

@@ -395,7 +395,7 @@ _JSON: dict[str, Any] = {
     "marker of a role's data": instance_data.MarkerFile,
     "newest file of a role": data_watch.NewestFile,
     "machine of a server": machine_record.Record,
-    "saved settings of a role": saved_settings.Saved,
+    "saved settings of a role": cache_file.Cached,
     "time of a server": server_time.Record,
     "removed roles and sites": removed_names.Removed,
     "planned stop of a role": instance_data.PlannedStop,

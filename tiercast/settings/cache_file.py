@@ -19,12 +19,31 @@ FOLDER_VARIABLE = "TIERCAST_SETTINGS_CACHE"
 _LOG = logging.getLogger("tiercast")
 
 
+class Previous(msgspec.Struct, frozen=True):
+    """The good keys that a change has replaced. If they return before `until`, the change has been withdrawn."""
+
+    keys: dict[str, str | None]
+    until: float
+    """A Unix time."""
+
+
 class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The keys of a folder at one store revision. The server agent saves a role's values in the same format."""
+
     prefix: str
     revision: int
     keys: dict[str, str | None]
     is_provisional: bool = False
     """Whether a supervisor has saved the keys before they had proved to work."""
+    previous: Previous | None = None
+
+    def has_same_content(self, other: "Cached | None") -> bool:
+        """Return whether writing this over another file would only change the revision or the time."""
+        return other is not None and _content(self) == _content(other)
+
+
+def _content(cached: Cached) -> Cached:
+    return msgspec.structs.replace(cached, revision=0, previous=cached.previous and Previous(cached.previous.keys, 0.0))
 
 
 class CachedWithSecrets(Cached, frozen=True, kw_only=True):
@@ -58,10 +77,9 @@ class SecretCache:
         return cached
 
     def save(self, cached: CachedWithSecrets) -> None:
-        content = msgspec.structs.replace(cached, revision=0)
         with self._lock.get():
-            if not self.is_revoked and self._written != content:
-                self._written = content
+            if not self.is_revoked and not cached.has_same_content(self._written):
+                self._written = cached
                 save(self.path, cached)
 
     def revoke(self) -> None:

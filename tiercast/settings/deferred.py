@@ -3,12 +3,15 @@
 Invariant: nothing is acknowledged or saved unless the supervisor says so.
 """
 
+import contextlib
 import os
 import threading
 from typing import TypeVar
 
+import msgspec
+
 from tiercast.connection.portable import runtimes
-from tiercast.settings import live, reports, sources
+from tiercast.settings import cache_file, live, models, reports, sources
 
 _M = TypeVar("_M")
 
@@ -43,11 +46,21 @@ class DeferredSettings(live.Settings[_M]):
     def is_saved_provisional(self) -> bool:
         return self._saved is not None and self._caches.is_provisional
 
-    def save(self, good: live.Converted[_M], *, is_provisional: bool = False) -> None:
+    def load_previous(self) -> tuple[live.Converted[_M], float] | None:
+        """Return the settings that preceded `saved` in the cache, with the Unix time until which they count."""
+        if self._saved is not None and (previous := self._caches.previous) is not None:
+            snapshot = msgspec.structs.replace(self._saved.snapshot, keys=previous.keys)
+            with contextlib.suppress(models.InvalidSettingsError):
+                return live.Converted(self._convert(snapshot), snapshot), previous.until
+        return None
+
+    def save(
+        self, good: live.Converted[_M], *, is_provisional: bool = False, previous: cache_file.Previous | None = None
+    ) -> None:
         """Make a snapshot `saved`, and write it to the cache if there is one. `is_provisional` records that the
         snapshot has not proved to work yet.
         """
-        self._caches.save(good.snapshot, is_provisional=is_provisional)
+        self._caches.save(good.snapshot, is_provisional=is_provisional, previous=previous)
         self._saved = good
 
     def confirm(self, running: live.Converted[_M] | None) -> None:

@@ -29,6 +29,7 @@ from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
+from tiercast.settings import cache_file
 
 FIRST_READ_S = 20.0  # for an agent that is starting, or for a folder that the same revision has published
 ASK_AGAIN_S = 2.0  # while a restart is postponed, as for a release
@@ -104,6 +105,10 @@ class RoleSettings:
             with contextlib.suppress(errors.UsageError):
                 saved = self._to_values(settings_feed.Snapshot(self._stored.keys, self._stored.revision))
         self._fallback = settings_fallback.Fallback(saved, is_saved_stable=is_stable)
+        if self._stored is not None and (previous := self._stored.previous) is not None:
+            with contextlib.suppress(errors.UsageError):
+                values = self._to_values(settings_feed.Snapshot(previous.keys, 0))
+                self._fallback.previous = settings_fallback.Previous(values, previous.until - self._wall_offset_s())
         self._latest: settings_feed.Snapshot | None = None
         self._invalid = ""
         """Why the keys of `_latest` cannot be variables."""
@@ -300,13 +305,18 @@ class RoleSettings:
         return cause and f"the program is busy, and may wait for up to {check.give_up} (restart_when: {cause})"
 
     async def _save(self) -> None:
-        values, stored = self._fallback.saved, self._stored
-        is_provisional = not self._fallback.is_saved_stable
-        is_stored = stored and values and (stored.keys, stored.is_provisional) == (values.snapshot.keys, is_provisional)
-        if values is None or self._is_withdrawn or is_stored:
+        values, before, is_provisional = (
+            self._fallback.saved,
+            self._fallback.previous,
+            not self._fallback.is_saved_stable,
+        )
+        previous = before and cache_file.Previous(before.values.snapshot.keys, before.until + self._wall_offset_s())
+        new = values and cache_file.Cached(
+            self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous
+        )
+        if new is None or self._is_withdrawn or new.has_same_content(self._stored):
             self._save_problem = ""
             return
-        new = saved_settings.Saved(self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional)
         try:
             await anyio.to_thread.run_sync(saved_settings.store, self._directory, self._control.current().identity, new)
         except OSError as error:
@@ -363,6 +373,9 @@ class RoleSettings:
 
     def _start_timeout_s(self) -> float:
         return durations.seconds(self._control.current().params.start_timeout)
+
+    def _wall_offset_s(self) -> float:
+        return self._context.clock.wall() - self._now()
 
     def _now(self) -> float:
         return self._context.clock.monotonic()

@@ -169,6 +169,14 @@ def test_without_ready_a_run_that_succeeds_proves_its_values(till):
         assert (process.wait(), till.cached()) == (code, cached)
 
 
+def test_the_cache_forgets_withdrawn_values_even_if_the_next_run_fails(till):
+    for url, code in (("good", 0), ("withdrawn", 0), ("good", 1)):
+        till.put(url)
+        assert till.start("--cache", "cache", program=("sh", "-c", f"exit {code}")).wait() == code
+        assert till.cached() == url
+    assert "withdrawn" not in (till.directory / "cache").read_text()
+
+
 def test_a_program_that_twice_stops_being_ready_without_exiting_has_rejected_the_values(till):
     good, ready = till.put("good"), till.directory / "ready-hangs"
     process = till.start("--cache", "cache", "--ready-timeout", "10m", *READY)

@@ -134,6 +134,22 @@ def change_kiosk_settings(world, what):
         _write(world, what)
 
 
+@registry.action(weight=0, value=(0,))
+def restore_kiosk_settings(world, value):
+    """For stories: write the value of this number again."""
+    world.tiercast("kv", "put", f"{FOLDER}mode", world.notes["kiosk values"][value], must=True)
+
+
+@registry.action(weight=0, server=registry.server, value=(0,))
+def expect_saved_kiosk_settings(world, server, value):
+    """For stories: the server has saved the value of this number, and no other."""
+    (file,) = (world.servers[server].directory / "settings").iterdir()
+    if (saved := [one for one in world.notes["kiosk values"] if one in file.read_text()]) != [
+        world.notes["kiosk values"][value]
+    ]:
+        raise BrokenPromiseError("story", f"{server} has saved {saved}")
+
+
 @registry.action(weight=2, when=_has_kiosks, options=registry.options)
 def release_kiosk(world, options):
     _release(world, options, "0")

@@ -198,3 +198,51 @@ def test_values_that_were_saved_for_lack_of_others_are_still_on_probation_after_
     fallback.on_values(OLD, 0)
     run(fallback, 0)
     assert fallback.on_failure("exited", 15) is Verdict.ALL_FAILED
+
+
+def after_saving_new():
+    fallback = after_change()
+    run(fallback, 100)
+    fallback.advance(170)
+    assert (fallback.saved, fallback.previous.values) == (NEW, OLD)
+    return fallback
+
+
+def values_after_failures(fallback, now):
+    """Return the values of all starts, if THIRD arrives and the program fails whatever it gets."""
+    fallback.on_values(THIRD, now)
+    taken = set()
+    for second in range(now, now + 8):
+        taken.add(fallback.start(second).variables["PRINTER"])
+        fallback.on_failure("exited", second + 1)
+    return taken
+
+
+def test_return_to_the_previous_values_saves_them_at_once_although_the_restart_is_postponed():
+    fallback = after_saving_new()
+    fallback.on_values(returned := OLD._replace(revision=9), 200)
+    assert (fallback.advance(1000), fallback.saved, fallback.previous) == (Step.RESTART, returned, None)
+    fallback.on_stop(1000)
+    assert values_after_failures(fallback, 1000) == {"usb0", "usb2"}
+
+
+def test_values_that_are_withdrawn_during_their_probation_are_never_saved():
+    fallback = after_change()
+    run(fallback, 100)
+    fallback.on_values(OLD, 120)
+    assert (fallback.advance(1000), fallback.saved, fallback.due_at) == (Step.RESTART, OLD, math.inf)
+    fallback.on_stop(1000)
+    assert values_after_failures(fallback, 1000) == {"usb0", "usb2"}
+
+
+def test_withdrawn_values_that_are_written_again_are_saved_again():
+    fallback = after_saving_new()
+    fallback.on_values(OLD, 200)
+    fallback.on_values(NEW, 200.1)
+    assert (fallback.advance(201), fallback.saved, fallback.previous.values) == (None, NEW, OLD)
+
+
+def test_return_after_a_day_is_an_ordinary_change():
+    fallback = after_saving_new()
+    fallback.on_values(OLD, 170 + settings_fallback.PREVIOUS_S)
+    assert fallback.saved == NEW

@@ -8,7 +8,7 @@ import pytest
 from nodeagent.supervision import saved_settings
 from tiercast.settings import cache_file
 
-TILL = saved_settings.Saved("/kv/till/", 7, {"printer": "usb0"})
+TILL = cache_file.Cached("/kv/till/", 7, {"printer": "usb0"})
 
 
 def write_cache(server, name, prefix):

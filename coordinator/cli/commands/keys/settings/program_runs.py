@@ -17,7 +17,7 @@ from coordinator.cli.commands.keys import kv_programs, user_command
 from coordinator.host import settings_fallback
 from tiercast import errors
 from tiercast.common import limits, wording
-from tiercast.settings import deferred, live
+from tiercast.settings import cache_file, deferred, live
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
 READY_TIMEOUT_S = 60.0
@@ -76,6 +76,9 @@ class Runner:
         self._fallback = settings_fallback.Fallback(
             saved and self._to_values(saved), options.ready_timeout_s, is_saved_stable=is_proven
         )
+        if (previous := settings.load_previous()) is not None:
+            until = previous[1] - console.clock.wall() + time.monotonic()
+            self._fallback.previous = settings_fallback.Previous(self._to_values(previous[0]), until)
         self.has_failed = False
         """Whether the last report tells of a failure or a rejection."""
         self._reported: object = None
@@ -254,7 +257,9 @@ class Runner:
             return
         self._reported = state
         if fallback.saved is not None:
-            settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable)
+            before, offset_s = fallback.previous, self._console.clock.wall() - time.monotonic()
+            previous = before and cache_file.Previous(before.values.converted.snapshot.keys, before.until + offset_s)
+            settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable, previous=previous)
         settings.postpone("--spread delays the restart" if is_delayed else "")
         settings.confirm(fallback.in_use and fallback.in_use.converted)
         if fallback.rejection and fallback.newest is not None:
