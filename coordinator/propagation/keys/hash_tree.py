@@ -11,7 +11,7 @@ Invariants:
 import hashlib
 import itertools
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -137,6 +137,18 @@ class SharedChanges:
             result = _inner_node(children, size_bytes)
         self._results[node.digest] = result
         return result
+
+
+def share(node: Node, similar: Sequence[Node], known: dict[bytes, Node]) -> Node:
+    """Return an equal tree that reuses the subtrees of the `similar` trees, and of earlier results with `known`."""
+    for other in similar:
+        if other.digest == node.digest:
+            return other
+    if (result := known.get(node.digest)) is None:
+        below = zip(node.children, *(one.children or _NO_CHILDREN for one in similar), strict=False)
+        children = tuple([child if child is EMPTY else share(child, others, known) for child, *others in below])
+        result = known[node.digest] = msgspec.structs.replace(node, children=children)
+    return result
 
 
 def _changed_leaf(node: Node, changes: Changes) -> Node:

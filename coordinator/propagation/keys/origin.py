@@ -142,7 +142,7 @@ class Origin:
         for site in self._readers[prefix] if changes else moved:
             old = own.pop(site, old_base)
             if site in moved or site in self._unlisted:
-                new = overlay.build(site)
+                new = overlay.build(site, old)
                 absent = (not (entry and hash_tree.get(old, key)) for key, entry in hash_tree.difference(old, new))
                 if new is not old and (old is hash_tree.EMPTY or any(absent)):
                     prepared.reshaped.add(site)

@@ -1,6 +1,7 @@
 """Lays the site tables over the Merkle tree of one published prefix. This module does no I/O.
 
-Invariant: a site's tree shares every subtree that its rows do not affect with the tree of the base.
+Invariant: a site's tree shares its equal subtrees with the base, with its previous version, and with the trees that
+change together with it.
 """
 
 import functools
@@ -28,6 +29,7 @@ class Overlay:
 
     def __init__(self, prefix: bytes, base: hash_tree.Node, tables: Tables, changes: hash_tree.Changes) -> None:
         self._prefix, self._base, self._tables, self._changes = prefix, base, tables, changes
+        self._nodes: dict[bytes, hash_tree.Node] = {}
         self._mentioned = [
             (folder, key[len(folder) :])
             for folder, table in tables.items()
@@ -48,11 +50,11 @@ class Overlay:
                 own[folder + name] = entry
         if not own:
             return self._shared.apply(tree)
-        changes = {**self._changes, **own}.items()
-        return hash_tree.apply_changes(tree, {key: new for key, new in changes if new != hash_tree.get(tree, key)})
+        needed = {key: new for key, new in {**self._changes, **own}.items() if new != hash_tree.get(tree, key)}
+        return hash_tree.share(hash_tree.apply_changes(tree, needed), (self._base, tree), self._nodes)
 
-    def build(self, site: names.SiteName) -> hash_tree.Node:
-        """Return the tree of a site."""
+    def build(self, site: names.SiteName, earlier: hash_tree.Node) -> hash_tree.Node:
+        """Return the tree of a site that has had the tree `earlier`."""
         changes: dict[bytes, hash_tree.Entry | None] = {}
         for folder, table in self._tables.items():
             row = table.row(site)
@@ -61,7 +63,7 @@ class Overlay:
             for name, cell in table.cells_of(row).items():
                 if (key := folder + name).startswith(self._prefix):
                     changes[key] = site_table.visible(folder, name, row, cell, hash_tree.get(self._base, key))
-        return hash_tree.apply_changes(self._base, changes)
+        return hash_tree.share(hash_tree.apply_changes(self._base, changes), (self._base, earlier), self._nodes)
 
     @functools.cached_property
     def _shared(self) -> hash_tree.SharedChanges:

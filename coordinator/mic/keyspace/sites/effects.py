@@ -64,16 +64,12 @@ def value_changes(outcome: evaluation.Outcome) -> list[site_values.ValueChange]:
     before, after = outcome.before.base, outcome.after.base
     found: dict[tuple[bytes, bytes | None, bytes | None, str], list[names.SiteName]] = collections.defaultdict(list)
     for sites, assignment, _ in outcome.groups:
-        old, new = (
-            resolution.overrides_of(outcome.table, assignment.earlier).over(before),
-            assignment.overrides.over(after),
-        )
+        own = assignment.overrides()
+        old, new = resolution.overrides_of(outcome.table, assignment.earlier).over(before), own.over(after)
         for name in {name for name, _ in old.items() ^ new.items()}:
             if (old.get(name), new.get(name)) != (before.values.get(name), after.values.get(name)):
-                is_inherited = name in new and name not in assignment.overrides.values
-                found[
-                    name, old.get(name), new.get(name), "" if is_inherited else assignment.overrides.source(name)
-                ] += sites
+                is_inherited = name in new and name not in own.values
+                found[name, old.get(name), new.get(name), "" if is_inherited else own.source(name)] += sites
     changes = (
         site_values.ValueChange(
             key=_text(after.folder + name),

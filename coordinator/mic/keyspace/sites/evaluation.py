@@ -65,7 +65,8 @@ class Outcome:
     def most_table_bytes(self) -> int:
         """An upper bound of the size of `next_table`, which is much cheaper to compute."""
         total, inheritable = self.table.size_bytes, site_table.most_bytes(self.after.base.values)
-        for sites, (_, (values, removed, _), selectors, _), _ in self.groups:
+        for sites, (_, overrides, selectors, _), _ in self.groups:
+            values, removed, _ = overrides()
             own = site_table.most_bytes((*values, *values.values(), *removed, *map(str.encode, selectors)))
             total += site_table.most_bytes(map(str.encode, sites)) + len(sites) * (inheritable + own)
         return total
@@ -101,6 +102,7 @@ class _Evaluation:
         self._changed_items = before.base.values.items() ^ after.base.values.items()
         is_checked = before.sections or after.sections or self._has_new_schema
         self._validator = validation.Validator(after.base.folder, after.checkers if is_checked else ())
+        self._merger = sections.Merger(after.sections, after.base)
         self._earlier_validator = validation.Validator(after.base.folder, before.checkers)
 
     def run(self) -> None:
@@ -184,8 +186,8 @@ class _Evaluation:
         return values != resolution.overrides_of(self._table, row).over(self._before.base)
 
     def _assign(self, sites: list[names.SiteName], row: site_table.Row, selectors: tuple[str, ...]) -> Group:
-        overrides = self._after.sections.merge(selectors, self._after.base)
-        values = overrides.over(self._after.base)
+        overrides = functools.partial(self._merger.merge, selectors)
+        values = overrides().over(self._after.base)
         is_first = self._is_write and not self._before.sections
         must_check = row.state or self._has_new_schema or is_first or self._has_changed(row, values)
         if must_check and (problems := self._validator.of_site(values)):

@@ -8,7 +8,7 @@ Invariants:
 
 import functools
 import itertools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from coordinator import names
@@ -21,7 +21,8 @@ class Assignment(NamedTuple):
 
     earlier: site_table.Row
     """The row that the site has had until now, perhaps under a former name."""
-    overrides: sections.Overrides
+    overrides: Callable[[], sections.Overrides]
+    """Computes them on demand, because the results of all sites together would repeat the values of every label."""
     selectors: tuple[str, ...] = ()
     state: site_table.State = site_table.State.CURRENT
 
@@ -36,12 +37,15 @@ def overrides_of(table: site_table.Table, row: site_table.Row) -> sections.Overr
 
 def keep(table: site_table.Table, row: site_table.Row, before: sections.Base, after: sections.Base) -> Assignment:
     """Return the assignment with which a site keeps all its values, although the base changes."""
-    own = overrides_of(table, row)
     if row.state is site_table.State.WITHHELD:
-        return Assignment(row, own, state=row.state)
-    pinned = sections.difference(own.over(before), after, own.values)
-    removed = tuple(sorted({*row.removed, *pinned.removed}))
-    return Assignment(row, pinned._replace(removed=removed), state=site_table.State.KEPT)
+        return Assignment(row, functools.partial(overrides_of, table, row), state=row.state)
+
+    def pin() -> sections.Overrides:
+        own = overrides_of(table, row)
+        pinned = sections.difference(own.over(before), after, own.values)
+        return pinned._replace(removed=tuple(sorted({*row.removed, *pinned.removed})))
+
+    return Assignment(row, pin, state=site_table.State.KEPT)
 
 
 def resolve(
@@ -81,7 +85,8 @@ class _Builder:
         """The new cells."""
 
     def row(self, assignment: Assignment) -> site_table.Row:
-        earlier, (values, removed, _), selectors, state = assignment
+        earlier, overrides, selectors, state = assignment
+        values, removed, _ = overrides()
         had_folder, hidden = earlier.state is not site_table.State.WITHHELD, set(removed)
         old_numbers = {self._table.cells[number].name: number for number in earlier.cells}
         revealed = self._after.covered(earlier.removed if had_folder else ())

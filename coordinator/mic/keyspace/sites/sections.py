@@ -19,6 +19,7 @@ from tiercast.api import site_values
 from tiercast.common import key_tree, limits, wording
 
 EMPTY_MAPPING: Final = b"{}"
+_REMEMBERED_MERGES: Final = 64  # combinations of labels; each holds all of their values
 _SELECTOR: Final = re.compile(r"site:[^ ,]+|label:[^ ,=]+=.*")
 _DECODER: Final = msgspec.json.Decoder(tuple[site_values.NewSection, ...])
 
@@ -206,10 +207,7 @@ class Sections:
 
     def merge(self, selectors: Iterable[str], base: Base) -> Overrides:
         """Return the combined effect of some sections, of which the last wins."""
-        merge = _Merge(base)
-        for selector in selectors:
-            merge.add(self.by_selector[selector])
-        return Overrides(merge.values, tuple(sorted(merge.removed)), merge.sources)
+        return Merger(self, base).merge(tuple(selectors))
 
 
 NONE: Final = Sections(b"")
@@ -222,6 +220,26 @@ def from_store(text: bytes, revision: int) -> Sections:
     return Sections(text, revision, last.by_selector if last.text == text else None)
 
 
+class Merger:
+    """Merges the sections of many sites over one base, and remembers the first steps, which sites have in common."""
+
+    def __init__(self, own: Sections, base: Base) -> None:
+        self._sections, self._base = own.by_selector, base
+        self._started: dict[tuple[str, ...], _Merge] = {}
+
+    def merge(self, selectors: tuple[str, ...]) -> Overrides:
+        if (started := self._started.get(selectors[:-1])) is None:
+            started = _Merge(self._base)
+            for selector in selectors[:-1]:
+                started.add(self._sections[selector])
+            if len(self._started) < _REMEMBERED_MERGES:
+                self._started[selectors[:-1]] = started
+        merge = started.copy()
+        if selectors:
+            merge.add(self._sections[selectors[-1]])
+        return Overrides(merge.values, tuple(sorted(merge.removed)), merge.sources)
+
+
 class _Merge:
     def __init__(self, base: Base) -> None:
         self._base = base
@@ -229,6 +247,12 @@ class _Merge:
         self.removed: set[bytes] = set()
         self.sources: dict[bytes, str] = {}
         self._below: dict[bytes, set[bytes]] = collections.defaultdict(set)
+
+    def copy(self) -> "_Merge":
+        other = _Merge(self._base)
+        other.values, other.removed, other.sources = dict(self.values), set(self.removed), dict(self.sources)
+        other._below.update((name, set(below)) for name, below in self._below.items())
+        return other
 
     def add(self, section: site_values.Section) -> None:
         removed = [name.encode() for name in section.removed]

@@ -8,6 +8,7 @@ from coordinator.mic.keyspace.sites import sections
 
 PLACEHOLDERS: Final = frozenset({b"", sections.EMPTY_MAPPING})
 """The values with which a key may only stand for a folder."""
+_REMEMBERED_SHAPES: Final = 64  # each holds all names of a site
 
 Problems = tuple[checking.Problem, ...]
 
@@ -46,9 +47,11 @@ class Validator:
         if self.has_conditions:
             return self._across_keys(values)
         shape = frozenset(values), frozenset(item for item in values.items() if item[1] in PLACEHOLDERS)
-        if shape not in self._across:
-            self._across[shape] = self._across_keys(values)
-        return self._across[shape]
+        if (problems := self._across.get(shape)) is None:
+            problems = self._across_keys(values)
+            if len(self._across) < _REMEMBERED_SHAPES:
+                self._across[shape] = problems
+        return problems
 
     def _across_keys(self, values: sections.Values) -> Problems:
         keys = {self._folder + name: value for name, value in values.items()}

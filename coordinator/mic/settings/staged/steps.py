@@ -8,6 +8,7 @@ Invariants:
 """
 
 import contextlib
+import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
@@ -257,13 +258,15 @@ class Folder:
 
     def _give(self, sites: Collection[str], outcome: evaluation.Outcome) -> Sequence[commands.Operation]:
         table, after, assignments = outcome.table, outcome.after, {}
+
+        def differing(selectors: tuple[str, ...]) -> sections.Overrides:
+            own = after.sections.merge(selectors, after.base)
+            return sections.difference(own.over(after.base), self.content.base, own.values)
+
         for name in map(names.SiteName, sites):
-            site = outcome.audience.sites[name]
-            own = selection.overrides(after, name, site)
-            differing = sections.difference(own.over(after.base), self.content.base, own.values)
-            assignments[name] = resolution.Assignment(
-                table.row(name), differing, after.sections.matching(name, site), _STAGED
-            )
+            selectors = after.sections.matching(name, outcome.audience.sites[name])
+            overrides = functools.partial(differing, selectors)
+            assignments[name] = resolution.Assignment(table.row(name), overrides, selectors, _STAGED)
         return self._assign(assignments)
 
     def _release_pilots(self) -> Sequence[commands.Operation]:
@@ -271,7 +274,9 @@ class Folder:
         sites, content = site_changes.audience(self._ctx, self._folder).sites, self.content
         return self._assign({
             name: resolution.Assignment(
-                row, selection.overrides(content, name, sites[name]), content.sections.matching(name, sites[name])
+                row,
+                functools.partial(selection.overrides, content, name, sites[name]),
+                content.sections.matching(name, sites[name]),
             ) if name in sites else None
             for name, row in self._owned.table_of(self._folder).rows.items()
             if row.state is _STAGED
