@@ -75,7 +75,7 @@ def test_a_snapshot_is_at_one_revision_however_its_watches_interleave(changes, d
     def read(selection, revision):
         latest = {event.item.key: event for event in history[: revision - 1]}
         items = (event.item for key, event in latest.items() if event.type == "put" and selection.contains(key))
-        return snapshot.values_of(items)
+        return snapshot.Snapshot().take(items)
 
     current, watches, positions = snapshot.Snapshot(1), sorted(snapshot.plan_watches(READS, ())), [1, 1]
     for index, count in deliveries:

@@ -328,6 +328,29 @@ def test_a_reload_is_retried_even_if_the_watch_was_killed_meanwhile(world, tmp_p
         wait_for_text(tmp_path / "log", "port 8080")
 
 
+def apply_port(world, folder, port, *options):
+    (folder / "web.json").write_text(json.dumps({"port": port}))
+    (folder / "schema.json").write_text('{"properties": {"port": {"type": "string"}}}')
+    files = (str(folder / "web.json"), "flags/web/", "--schema", str(folder / "schema.json"))
+    return world.run("kv", "apply", *files, "--yes", *options)
+
+
+def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp_path):
+    assert apply_port(world, tmp_path, "8090").code == 0
+    template = nginx_template(tmp_path).replace('key("flags/port", 8080) | int', 'key("flags/web/port")')
+    options = ("--acknowledge", "flags/web", "--check", "nginx -e stderr -t -c {file} -p .")
+    with world.client.lock("flags/web/deploy"), watching(tmp_path, template, *options, "--", "cp", "out", "loaded"):
+        assert apply_port(world, tmp_path, "8091", "--wait", "--min-programs", "1").code == 0
+        assert ":8091;" in (tmp_path / "loaded").read_text()
+        rejected = apply_port(world, tmp_path, "80 oops", "--wait")
+        assert (rejected.code, "oops" in (tmp_path / "messages").read_text()) == (5, True)
+        assert re.search(r"rejected by out on .*: the check of out exited with code 1\n", rejected.out)
+        assert apply_port(world, tmp_path, "8092", "--wait").code == 0
+        assert apply_port(world, tmp_path, "80 oops", "--auto-revert").code == 5
+        assert succeed(world, "kv", "get", "flags/web/port").strip() == "8092"
+        assert apply_port(world, tmp_path, "8092", "--wait", "--min-programs", "1").code == 0
+
+
 def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_path):
     root, both = world.root, {ADDRESSES["north-a"], ADDRESSES["north-b"]}
     for name in ("north-a", "north-b"):

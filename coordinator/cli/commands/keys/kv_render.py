@@ -7,6 +7,7 @@ import click
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_programs, kv_published
 from tiercast import errors
+from tiercast.common import key_names
 
 
 @click.command(cls=kv_programs.Command)
@@ -36,6 +37,13 @@ from tiercast import errors
     default=None,
     help="With --watch, hold back even the first change of a burst until nothing has changed for this time.",
 )
+@click.option(
+    "--acknowledge",
+    metavar="FOLDER",
+    callback=options.not_empty,
+    help="With --watch, confirm the settings in this folder after each reload. If the template, the check or COMMAND "
+    "fails, reject them, which fails `kv apply --wait` and reverts a staged change.",
+)
 @kv_published.local_options
 @options.system
 def render(  # noqa: PLR0913 one for each option
@@ -46,6 +54,7 @@ def render(  # noqa: PLR0913 one for each option
     settle: float | None,
     key_prefix: str | None,
     *,
+    acknowledge: str | None,
     watch: bool,
     strict: bool,
     socket: str | None,
@@ -59,11 +68,11 @@ def render(  # noqa: PLR0913 one for each option
     If a key is missing or the template has an error, FILE is kept and the exit code is 3. If the check or COMMAND
     fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries.
     """
-    from coordinator.cli.commands.keys.render import renderer, snapshot, sources  # noqa: PLC0415 only this command needs Jinja
+    from coordinator.cli.commands.keys.render import renderer, sources  # noqa: PLC0415 only this command needs Jinja
 
     console, templates, files = session.current(), (template, *more[::2]), (file, *more[1::2])
-    if settle is not None and not watch:
-        raise errors.UsageError("--settle requires --watch")
+    if not watch and (settle is not None or acknowledge):
+        raise errors.UsageError(f"{'--acknowledge' if acknowledge else '--settle'} requires --watch")
     if len(templates) != len(files):
         raise errors.UsageError(f"the template {templates[-1]} has no FILE", hint="write -- before a command")
     if unusable := [str(path) for path in files if path.name in {"", ".."}]:
@@ -71,9 +80,10 @@ def render(  # noqa: PLR0913 one for each option
     pairs = list(map(renderer.Pair, templates, files, _assign_checks(check, len(files))))
     if check and not any(renderer.FILE in argument for pair in pairs for argument in pair.check):
         console.message(f"warning: the check does not contain {renderer.FILE}, so it cannot see the new content")
-    prefix = _absolute_folder(key_prefix or snapshot.USER_KEYS, snapshot.USER_KEYS)
+    prefix = _absolute_folder("--key-prefix", key_prefix or key_names.ROOT)
+    folder = _absolute_folder("--acknowledge", acknowledge) if acknowledge else ""
     source = sources.Coordinator(console) if socket is None else sources.Local(console, socket)
-    job = renderer.Renderer(console, source, renderer.Options(pairs, kv_programs.program(), prefix, strict))
+    job = renderer.Renderer(console, source, renderer.Options(pairs, kv_programs.program(), prefix, strict, folder))
     try:
         with kv_programs.exit_on_signals():
             if watch:
@@ -83,11 +93,11 @@ def render(  # noqa: PLR0913 one for each option
         return exits.Exit.INTERRUPTED
 
 
-def _absolute_folder(key_prefix: str, root: str) -> str:
-    folder = key_prefix.removesuffix("/") + "/"
+def _absolute_folder(option: str, name: str) -> str:
+    folder, root = name.removesuffix("/") + "/", key_names.ROOT
     if folder.startswith("/") and not folder.startswith(root):
         raise errors.UsageError(
-            f"--key-prefix must be below {root}, but is {key_prefix!r}",
+            f"{option} must be below {root}, but is {name!r}",
             hint=f"omit the first slash or, for keys that an etcd client has written, give {root}{folder}",
         )
     return folder if folder.startswith("/") else root + folder

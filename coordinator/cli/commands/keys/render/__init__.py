@@ -1,1 +1,1 @@
-"""The parts of `tiercast kv render`. `schedule`, `snapshot` and `template` are pure, and `renderer` drives them."""
+"""The parts of `tiercast kv render`. `renderer` drives the pure modules, such as `schedule` and `template`."""

@@ -16,7 +16,7 @@ import subprocess
 import tempfile
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
-from typing import IO, NoReturn, TypeVar
+from typing import IO, TYPE_CHECKING, NoReturn, TypeVar
 
 import msgspec
 
@@ -27,6 +27,10 @@ from coordinator.host import program_problems, safe_files
 from coordinator.support import syscalls
 from tiercast import errors
 from tiercast.common import decoding, limits, redaction, wording
+
+if TYPE_CHECKING:
+    from coordinator.cli.commands.keys.render import acknowledgement
+    from tiercast.settings import reports
 
 _Result = TypeVar("_Result")
 FILE = "{file}"
@@ -50,10 +54,17 @@ class Options(msgspec.Struct, frozen=True):
     command: Sequence[str] = ()
     key_prefix: str = snapshot.USER_KEYS
     is_strict: bool = False
+    folder: str = ""
+    """The absolute name of the folder that a watch acknowledges, if there is one."""
 
 
 class CommandError(errors.TiercastError):
     """The check or the reload has failed."""
+
+    def __init__(self, message: str, *, summary: str, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.summary = summary
+        """Names the command and its exit code, without its output."""
 
 
 class _StrictError(template.TemplateError):
@@ -72,6 +83,8 @@ class Renderer:
         self._empty_prefixes: frozenset[str] = frozenset()
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
+        self._folder: snapshot.Folder | None = None
+        """The acknowledged folder as the last rendering has read it."""
         self._has_replaced = self._was_reload_pending = False
         _check_paths(options.pairs)
         for pair, output in self._outputs:
@@ -103,21 +116,52 @@ class Renderer:
         with contextlib.ExitStack() as stack:
             stack.callback(self._source.stop_watches)
             stack.callback(self._report_problem, "")
+            answer, reporter = self._start_reports(stack) if self._options.folder else (None, None)
             while True:
                 step = plan.next_step(now())
                 if step is schedule.Step.RENDER:
                     outcome = self._attempt(step, self._update_files)
                     self._source.update_watches()
-                    plan.on_rendered(now(), outcome or schedule.Outcome.FAILED)
+                    plan.on_rendered(now(), outcome := outcome or schedule.Outcome.FAILED)
+                    if answer and self._folder:
+                        is_pending = plan.is_reload_pending
+                        answer.on_rendered(self._folder, outcome, self._blame_keys(step), is_reload_pending=is_pending)
                     if outcome is schedule.Outcome.REPLACED:
                         continue  # the reload comes before any further change
                 elif step is schedule.Step.RELOAD:
                     succeeded = bool(self._attempt(step, self._reload))
                     plan.on_reloaded(now(), succeeded=succeeded)
+                    if answer:
+                        answer.on_reloaded(self._blame_keys(step), succeeded=succeeded)
+                if reporter:
+                    reporter.update()
                 self._report_problem(self._describe_problem())
                 wait_s = None if plan.due_at == math.inf else max(0.0, plan.due_at - now())
                 if self._source.wait_for_change(wait_s):
                     plan.on_change(now())
+
+    def _start_reports(
+        self, stack: contextlib.ExitStack
+    ) -> tuple["acknowledgement.Acknowledgement", "reports.Reporter"]:
+        """Begin to report under the name of the first file, so that a wait includes the first rendering."""
+        from coordinator.cli.commands.keys.render import acknowledgement  # noqa: PLC0415 other renderings start sooner without them
+        from tiercast.settings import reports  # noqa: PLC0415 as above
+
+        answer, folder, file = acknowledgement.Acknowledgement(), self._options.folder, self._options.pairs[0].file
+        send = self._source.prepare_reports(f"{folder} {file.absolute()}")
+        reporter = reports.Reporter(self, folder, file.name, send, lambda: answer.status)
+        stack.enter_context(kv_programs.printing_client_log(self._console, "warning: "))
+        stack.callback(reporter.close)
+        reporter.update()
+        return answer, reporter
+
+    def _blame_keys(self, step: schedule.Step) -> schedule.Failure | None:
+        """Return the failure of a step's last attempt, if the keys may be its cause."""
+        error = self._failures.get(step)
+        if isinstance(error, template.TemplateError):
+            cause = "a warning, which --strict does not permit" if isinstance(error, _StrictError) else "an error"
+            return schedule.Failure(f"the template has {cause}; see the log of `kv render`", is_certain=True)
+        return schedule.Failure(error.summary) if isinstance(error, CommandError) else None
 
     def _describe_problem(self) -> str:
         """Return the most important of the current errors and warnings, or an empty string."""
@@ -160,10 +204,12 @@ class Renderer:
         return f"{wording.listing(files)} {'are' if files[1:] else 'is'} up to date"
 
     def _render(self) -> list[template.Rendered]:
+        self._folder = None
         texts = [(str(pair.template), _read_template(pair.template)) for pair in self._options.pairs]
 
         def render_all() -> list[template.Rendered]:
             self._source.begin_rendering()
+            self._folder = self._source.read_folder(self._options.folder) if self._options.folder else None
             environment, prefix = self._console.environment, self._options.key_prefix
             return [template.render(name, text, self._source, environment, prefix) for name, text in texts]
 
@@ -175,6 +221,8 @@ class Renderer:
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
         printed = (*warnings, *dict.fromkeys(one for result in results for one in result.ambiguities))
+        if self._folder and not self._folder.values:
+            printed += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
         for warning in printed:
             if warning not in self._printed:
                 self._console.message(f"warning: {warning}")
@@ -227,7 +275,8 @@ class Renderer:
                 output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
                 text = textwrap.indent(output.read().decode(errors="replace").rstrip(), "  ")
                 raise CommandError(
-                    f"{_name_of(pair)} was not replaced, because the check {failure}{text and f':{chr(10)}{text}'}"
+                    f"{_name_of(pair)} was not replaced, because the check {failure}{text and f':{chr(10)}{text}'}",
+                    summary=f"the check of {pair.file.name} {failure}",
                 )
 
     def _reload(self) -> bool:
@@ -242,6 +291,7 @@ class Renderer:
         if failure:
             raise CommandError(
                 f"{self._describe_as_current()}, but the command {failure}",
+                summary=f"the reload command {failure}",
                 hint="the command is repeated until it succeeds, also by the next `kv render`",
             )
         if command:

@@ -10,6 +10,7 @@ Invariants:
 
 import enum
 import math
+from typing import NamedTuple
 
 from tiercast.common import backoff
 
@@ -33,6 +34,15 @@ class Outcome(enum.Enum):
     FAILED = enum.auto()
 
 
+class Failure(NamedTuple):
+    """A failed step that the keys may have caused, unlike an outage or a full disk."""
+
+    reason: str
+    """It quotes no output, because a reader of the folder may not be permitted to read the template's other keys."""
+    is_certain: bool = False
+    """Whether another attempt would fail too."""
+
+
 class Schedule:
     """The state of one watch. All times are seconds of a monotonic clock."""
 
@@ -47,6 +57,10 @@ class Schedule:
     def due_at(self) -> float:
         """The time of the next step, which is infinite if only a change can cause one."""
         return min(self._render_at, self._reload_at)
+
+    @property
+    def is_reload_pending(self) -> bool:
+        return self._reload_at < math.inf
 
     def next_step(self, now: float) -> Step | None:
         """Return the step that is due. The caller reports its result before it calls any other method."""

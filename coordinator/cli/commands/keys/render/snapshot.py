@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from tiercast.api import kv
+from tiercast.common import key_names
 
 USER_KEYS = "/kv/"
 
@@ -31,8 +32,14 @@ Values = dict[str, bytes]
 """Values by their absolute keys."""
 
 
-def values_of(items: Iterable[kv.Item]) -> Values:
-    return {item.name: item.data for item in items}
+class Folder(msgspec.Struct, frozen=True):
+    """The keys that a program takes as its settings, at one store revision."""
+
+    revision: int
+    values: Values
+
+    def has_same_keys(self, other: "Folder | None") -> bool:
+        return other is not None and self.values == other.values
 
 
 def enclose(selections: Collection[Selection]) -> Selection:
@@ -72,6 +79,21 @@ class Snapshot:
     def __init__(self, revision: int = 0) -> None:
         self.revision = revision
         self.values: dict[Selection, Values] = {}
+        self._locks: set[str] = set()
+        """The keys that are places in the queue of a lock."""
+
+    def take(self, items: Iterable[kv.Item]) -> Values:
+        """Return the values of keys that have been read at this revision, and remember which of them are locks."""
+        values = {}
+        for item in items:
+            values[item.name] = item.data
+            (self._locks.add if key_names.is_named_after_lease(item.name, item.lease) else self._locks.discard)(
+                item.name
+            )
+        return values
+
+    def to_folder(self, values: Values) -> Folder:
+        return Folder(self.revision, {key: value for key, value in values.items() if key not in self._locks})
 
     def advance(self, watch: Selection, events: Sequence[kv.Event], revision: int) -> None:
         """Move to `revision`. `events` must include all changes in `watch` after the snapshot's revision. The keys
@@ -87,6 +109,7 @@ class Snapshot:
                     continue
                 if event.type == "delete":
                     values.pop(key, None)
+                    self._locks.discard(key)
                 else:
-                    values[key] = event.item.data
+                    values.update(self.take([event.item]))
         self.revision = revision

@@ -30,6 +30,7 @@ from tiercast.connection.portable import runtimes
 
 if TYPE_CHECKING:
     from tiercast import transport
+    from tiercast.settings import reports
 
 _IDLE_S = 5.0  # how soon a silent stream notices that it has been stopped
 _LISTED_KEYS = 1000
@@ -100,6 +101,11 @@ class Source(abc.ABC):
             self._snapshot.values[selection] = values
         self._selections.add(selection)
         return self._snapshot.values[selection]
+
+    def read_folder(self, name: str) -> snapshot.Folder:
+        """Read a whole folder of settings, and watch it like the template's own keys."""
+        values = self.read_keys(snapshot.Selection(name, prefix=True))
+        return self._snapshot.to_folder(values)
 
     def has_keys(self, selection: snapshot.Selection) -> bool:
         try:
@@ -192,6 +198,10 @@ class Source(abc.ABC):
         return False
 
     @abc.abstractmethod
+    def prepare_reports(self, reader: str) -> "reports.Send":
+        """Return the function that delivers acknowledgements to the origin of the keys."""
+
+    @abc.abstractmethod
     def look_up_service(self, name: str) -> service_messages.NameLookup: ...
 
     @abc.abstractmethod
@@ -247,7 +257,7 @@ class Coordinator(Source):
             self._has_named_base = True
             self._console.message(site_text.describe_use(pages[0].overriding_sites, selection.name))
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
-        return snapshot.values_of(item for page in pages for item in page.items)
+        return self._snapshot.take(item for page in pages for item in page.items)
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:
         query = {"key": selection.name, "prefix": selection.prefix, "keys_only": True, "after": after}
@@ -270,11 +280,21 @@ class Coordinator(Source):
     def _plan_watches(self) -> set[snapshot.Selection]:
         return snapshot.plan_watches(self._selections, self._denied) if self._snapshot.revision else set()
 
-    def _prepare_key_watch(self, watch: snapshot.Selection) -> Callable[[OnOutage], Iterator[Update]]:
-        from tiercast import transport, watches  # noqa: PLC0415 only a watch at the coordinator needs a direct connection
+    def _connect(self) -> "transport.Transport":
+        from tiercast import transport  # noqa: PLC0415 only a watch at the coordinator needs a direct connection
 
-        api = self._api = self._api or transport.create(self._console.system(), 0.0)
-        revision = self._snapshot.revision
+        self._api = self._api or transport.create(self._console.system(), 0.0)
+        return self._api
+
+    def prepare_reports(self, reader: str) -> "reports.Send":  # noqa: ARG002 only a role needs the name
+        from tiercast.settings import reports  # noqa: PLC0415 as above
+
+        return functools.partial(reports.send_ack, self._connect())
+
+    def _prepare_key_watch(self, watch: snapshot.Selection) -> Callable[[OnOutage], Iterator[Update]]:
+        from tiercast import watches  # noqa: PLC0415 as above
+
+        api, revision = self._connect(), self._snapshot.revision
 
         def follow(on_outage: OnOutage) -> Iterator[Update]:
             nonlocal revision
@@ -335,11 +355,22 @@ class Local(Source):
             return {key: value for key, value in self._whole_copy.items() if selection.contains(key)}
         if self._snapshot.values and keys.revision != self._snapshot.revision:
             # A server keeps no history. One read of all keys is consistent, however quickly they change.
-            self._whole_copy = snapshot.values_of(local_socket.read_published_keys(self._socket, "", prefix=True).items)
-            self._snapshot = snapshot.Snapshot()
+            whole = local_socket.read_published_keys(self._socket, "", prefix=True)
+            self._snapshot = snapshot.Snapshot(whole.revision)
+            self._whole_copy = self._snapshot.take(whole.items)
             raise SnapshotExpiredError
         self._snapshot.revision = keys.revision
-        return snapshot.values_of(keys.items)
+        return self._snapshot.take(keys.items)
+
+    def read_folder(self, name: str) -> snapshot.Folder:
+        # The agent serves a prefix of which any part is published, but this key only if all of the folder is.
+        local_socket.read_published_keys(self._socket, name, prefix=False)
+        return super().read_folder(name)
+
+    def prepare_reports(self, reader: str) -> "reports.Send":
+        from tiercast.settings import reports  # noqa: PLC0415 a single rendering starts sooner without it
+
+        return reports.AgentReports(self._socket, reader, None).send
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:  # noqa: ARG002 the agent sends all keys
         return local_socket.read_published_keys(self._socket, selection.name, prefix=selection.prefix).items

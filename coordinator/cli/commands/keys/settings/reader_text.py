@@ -63,9 +63,10 @@ def _row(group: Sequence[readers.Reader]) -> dict[str, str]:
 def _describe_state(one: readers.Reader) -> str:
     reason = f"revision {one.rejected}{one.reason and ': '}{one.reason}"
     waiting = _why_waiting(one)
+    is_exception = " " not in one.callback_error  # `kv render` reports a sentence
     texts = {
         readers.REJECTED: f"rejected {reason}",
-        readers.CALLBACK_FAILED: f"on_change raised {one.callback_error}",
+        readers.CALLBACK_FAILED: f"on_change raised {one.callback_error}" if is_exception else one.callback_error,
         readers.WAITING: f"waiting{waiting and ': '}{waiting}",
         readers.FAILED: f"failed to start with {reason}",
         readers.BASE: "reads the base, not its site's values",
