@@ -185,7 +185,7 @@ class Mic:
         self._drained = anyio.Event()
         self._reception = authentication.Authenticator(ctx)
         self._external = ctx.store if isinstance(ctx.store, port.External) else None
-        self.write_keys: Callable[[key_messages.Write], Awaitable[key_messages.Written]] | None = None
+        self.write_keys: Callable[[names.SiteName, key_messages.Write], Awaitable[key_messages.Written]] | None = None
         """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this coordinator stepped down."""
@@ -325,8 +325,8 @@ class Mic:
     async def _answer(self, request: requests.RequestReceived) -> None:
         child = self.ctx.master.publisher.children.get(request.link)
         over = None if child is None else child.hello.kind
-        if request.verb == operations.KV_WRITE.name and over is messages.ChildKind.IC:
-            code, data = await self._handle_forwarded_write(request.data)
+        if request.verb == operations.KV_WRITE.name and child is not None and over is messages.ChildKind.IC:
+            code, data = await self._handle_forwarded_write(child, request.data)
         elif request.verb in BY_LINK:
             code, data = await self._handle_role_request(request.verb, child, request.data)
         else:
@@ -337,12 +337,14 @@ class Mic:
             admin_endpoints.record_client_poll(self.ctx)
         self.ctx.publish_postponed()
 
-    async def _handle_forwarded_write(self, data: bytes) -> tuple[str, bytes]:
+    async def _handle_forwarded_write(self, relay: children.Child, data: bytes) -> tuple[str, bytes]:
         """Respond to a write that a client has sent to the etcd port of a site relay."""
         if self.write_keys is None:
             return errors.RefusedError.code, b""
+        server = self.ctx.convergence.targets.get(relay.peer)
+        site = names.SiteName("") if server is None else server.site
         try:
-            written = await self.write_keys(operations.KV_WRITE.decode_request(data))
+            written = await self.write_keys(site, operations.KV_WRITE.decode_request(data))
         except errors.TiercastError as error:
             return operations.failure(error)
         except Exception as error:  # noqa: BLE001 one bad request must not end MIC

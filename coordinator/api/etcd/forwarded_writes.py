@@ -18,12 +18,14 @@ import anyio
 import grpc
 import grpc.aio
 import msgspec
+from aetcd.rpc import rpc_pb2
 from google.protobuf import message as protobuf
 
-from coordinator.api.etcd import listener, refusals, service, spans
+from coordinator import names
+from coordinator.api.etcd import forms, listener, refusals, service, spans
 from coordinator.hop import parent_requests
 from coordinator.mic import service as mic_service
-from coordinator.mic.keyspace import key_access
+from coordinator.mic.keyspace import key_access, transactions
 from coordinator.propagation import operations
 from coordinator.propagation.keys import messages
 from coordinator.propagation.parent import requests
@@ -35,6 +37,8 @@ METHODS = ("Put", "DeleteRange", "Txn")
 LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`
 
 _CODE = grpc.StatusCode
+_NUMBERS = (rpc_pb2.Compare.MOD, rpc_pb2.Compare.CREATE, rpc_pb2.Compare.VERSION)
+_EQUALITIES = (rpc_pb2.Compare.EQUAL, rpc_pb2.Compare.NOT_EQUAL)
 _OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are read-only; nothing was written"
 _NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
 _NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
@@ -166,21 +170,21 @@ class UnsentResponseParts:
 
 
 async def execute_write(
-    served: mic_service.Mic, remainders: UnsentResponseParts, write: messages.Write
+    served: mic_service.Mic, remainders: UnsentResponseParts, site: names.SiteName, write: messages.Write
 ) -> messages.Written:
     """On the coordinator, authorize and perform a write that a site relay has forwarded."""
     if write.rest:
         return remainders.next_part(write.rest)
     try:
         with anyio.move_on_after(write.within_s):
-            return remainders.first_part(await _perform(served, write))
+            return remainders.first_part(await _perform(served, site, write))
         status, message = refusals.status_and_message(errors.TimedOutError("the client's deadline has passed"))
     except errors.TiercastError as error:
         status, message = refusals.status_and_message(error)
     return messages.Written(status=status.name, message=message)
 
 
-async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
+async def _perform(served: mic_service.Mic, site: names.SiteName, write: messages.Write) -> bytes:
     row = next((row for row in listener.ROWS if row.method == write.method and row.method in METHODS), None)
     if row is None or row.verb is None or (act := row.unary) is None:
         raise refusals.unsupported_error(write.method[:64])
@@ -191,7 +195,7 @@ async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
     call = base.Call(write.token, write.source[: limits.NAME_CHARACTERS], "", b"")
     try:
         response = await served.run_authorized(
-            call, row.verb, lambda ctx, caller: _act_on_base(act, service.Call(ctx, caller, request))
+            call, row.verb, lambda ctx, caller: _act_on_base(act, site, service.Call(ctx, caller, request))
         )
     except errors.UnauthenticatedError as error:
         if write.token:
@@ -200,24 +204,42 @@ async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
     return bytes(response.SerializeToString())
 
 
-async def _act_on_base(act: Callable[[service.Call], Awaitable[Any]], call: service.Call) -> Any:
+async def _act_on_base(act: Callable[[service.Call], Awaitable[Any]], site: names.SiteName, call: service.Call) -> Any:
     """Reject a request for a key with values by site. The client has read its site's value at the relay, and would
     otherwise copy that value into the base, or wait in vain for its own write.
     """
     if (space := call.ctx.kv) is not None:
         await space.load_schemas()
-        for span in _named_spans(call.request) if space.owned.sections else ():
+        for part in _named_parts(call.request) if space.owned.sections else ():
+            span = spans.from_request_range(part.key, getattr(part, "range_end", b""))
             if space.owned.overriding_sites(span.common_prefix, is_prefix=bool(span.end)):
                 key_access.Rights(call.caller.person, call.ctx.master_domain).check_read(span.common_prefix)
                 raise refusals.etcd_error(_CODE.FAILED_PRECONDITION, _BY_SITE)
+        for part in _named_parts(call.request) if space.owned.site_folders else ():
+            if isinstance(part, rpc_pb2.Compare) and part.target in _NUMBERS and part.result in _EQUALITIES:
+                await _translate_condition(space, site, part)
     return await act(call)
 
 
-def _named_spans(request: Any) -> Iterator[spans.Span]:
-    """Yield the keys that a write, or any condition or operation of a transaction, names."""
+async def _translate_condition(space: transactions.Keyspace, site: names.SiteName, condition: Any) -> None:
+    """After a staged change or an override, a site has the value of the base under revisions of its own. Turn a
+    condition on one of those numbers into the condition that the key of the base is unchanged.
+    """
+    key, field = spans.from_request_range(condition.key, b"").start, forms.TARGETS[condition.target][1]
+    for folder in () if condition.range_end else filter(key.startswith, space.owned.site_folders):
+        table = space.owned.table_of(folder)
+        cell = table.cells_of(table.row(site)).get(key[len(folder) :])
+        if cell is not None and getattr(cell, field) == getattr(condition, field):
+            stored = await space.store.get(key)
+            if stored is not None and stored.mod_revision == cell.base_revision:
+                condition.target, condition.mod_revision = rpc_pb2.Compare.MOD, stored.mod_revision
+
+
+def _named_parts(request: Any) -> Iterator[Any]:
+    """Yield a write, or all conditions and operations of a transaction."""
     if not hasattr(request, "success"):
-        yield spans.from_request_range(request.key, getattr(request, "range_end", b""))
+        yield request
         return
     steps = (step for step in (*request.success, *request.failure) if step.WhichOneof("request"))
     for part in (*request.compare, *(getattr(step, step.WhichOneof("request")) for step in steps)):
-        yield from _named_spans(part)
+        yield from _named_parts(part)

@@ -128,8 +128,8 @@ class System:
         return context
 
 
-def finished(command):
-    return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+def finished(command, text=None):
+    return subprocess.run(command, input=text, capture_output=True, text=True, timeout=30, check=False)
 
 
 @contextlib.contextmanager
@@ -264,6 +264,8 @@ def test_the_relay_serves_the_values_of_its_site_and_forwards_no_write_to_them(s
     inherited = read()
     assert [base64.b64decode(one["value"]) for one in (own, inherited)] == [b"20", b"19"]
     assert inherited["mod_revision"] > own["mod_revision"]
+    swap = f'mod("flags/till/tax") = "{inherited["mod_revision"]}"\n\nput flags/till/tax 21\n\n\n'
+    assert [finished(system.etcdctl(user, "txn"), swap).stdout.split()[0] for _ in range(2)] == ["SUCCESS", "FAILURE"]
     system.run("kv", "del", "flags/till/", "--prefix", "--yes")
     two_site_cluster.until(lambda: not any(system.value(one, "flags/till/tax") for one in PLACES), "the keys are gone")
 
