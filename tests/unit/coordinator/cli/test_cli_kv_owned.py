@@ -4,7 +4,6 @@ import itertools
 import json
 import pathlib
 import re
-import shlex
 
 import msgspec
 import pytest
@@ -217,7 +216,7 @@ async def test_no_message_quotes_a_password_that_yaml_reads_as_something_else(wo
         assert done.exit == 3 or "[" in text, done
 
 
-async def test_a_rejection_fails_every_wait_until_the_hint_is_followed(world):
+async def test_a_rejection_fails_every_wait_until_the_folder_is_reverted(world):
     good = await world.write("port: 1", schema=SHOP)
     bad = await world.write("port: 100")
     await world.ack(1, revision=bad, keys=1)
@@ -232,26 +231,10 @@ async def test_a_rejection_fails_every_wait_until_the_hint_is_followed(world):
     )
     assert re.search(rf"shop +w +2 +{good} +rejected", (await world.tiercast("kv", "readers", "shop")).out)
     assert (await world.kv_apply("port: 100", "--wait", "--dry-run")).exit == 0
-    hint = shlex.split(re.search(r"`tiercast (.*)`", done.stderr)[1])
-    assert (await world.tiercast(*hint, "--yes", "--wait", "--timeout", "0s")).exit == 6
+    assert re.findall("`tiercast (.*)`", done.stderr) == ["kv history shop/ --prefix"]
+    rewind = ("kv", "revert", "shop/", "--prefix", "--to", str(good))
+    assert (await world.tiercast(*rewind, "--yes", "--wait", "--timeout", "0s")).exit == 6
     assert await world.values("shop/") == {"port": "1"}
-
-
-@pytest.mark.parametrize(("folder", "restored"), [("shop/", ("a", "1")), ("shop/db/", ("b", "1"))])
-async def test_the_hint_to_go_back_undoes_earlier_changes_only_if_the_program_has_received_them(
-    world, folder, restored
-):
-    schema = {"properties": {"name": {}, "db": {"properties": {"port": {}}}}}
-    good = await world.write("name: a\ndb: {port: 1}", schema=schema)
-    await world.write("name: b")
-    bad = await world.write("db: {port: 100}")
-    keys = 2 if folder == "shop/" else 1
-    await world.call(V.KV_ACK, readers.Ack(prefix=folder, id="1", revision=good, rejected=bad, keys=keys))
-    done = await world.kv_apply("db: {port: 100}", "--wait")
-    hint = shlex.split(re.search(r"`tiercast (kv revert.*?)`", done.stderr)[1])
-    assert (done.exit, (await world.tiercast(*hint, "--yes")).exit) == (5, 0)
-    values = await world.values("shop/")
-    assert (values["name"], values["db/port"]) == restored
 
 
 async def test_wait_without_programs_warns_in_an_owned_folder_and_is_an_error_in_another(world):

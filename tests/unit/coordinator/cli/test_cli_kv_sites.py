@@ -10,7 +10,6 @@ import pytest
 
 from coordinator.config.rules import versions
 from coordinator.mic.keyspace.sites import validation
-from coordinator.mic.kv import guarded
 from coordinator.mic.problems import of_settings, of_site_values
 from coordinator.mic.request import installed_versions
 from coordinator.mic.settings import server_readers
@@ -196,35 +195,9 @@ async def test_the_programs_of_an_invalid_site_are_listed_but_fail_no_wait(world
     assert (await world.kv_apply(BASE, SECTIONS, "--wait")).exit == 0
 
 
-EDITS = {
-    "good": ("tax: 20", "tax: 21"),
-    "wrong": ("tills: 6", "tills: 15"),
-    "worse": ("tills: 15", "tills: 16"),
-    "label": ("tax: 19", "tax: 99"),
-    "overridden": ("tills: 2", "tills: 3"),
-    "base": ("banner: Welcome", "banner: Welcome\nprinter: {port: usb9}"),
-    "repeat": ("", ""),
-}
-
-
-@pytest.mark.parametrize(
-    ("edits", "undone", "french_tax"),
-    [
-        ("wrong", 1, "20"),
-        ("wrong repeat", 1, "20"),
-        ("good wrong", 1, "21"),
-        ("good label repeat", 1, "21"),
-        ("good wrong worse", 2, "21"),
-        ("good label wrong", 2, "21"),
-        ("wrong good", 2, "20"),
-        ("good overridden wrong", 1, "21"),
-        ("good base overridden", 2, "21"),
-    ],
-)
-async def test_the_hint_to_go_back_begins_with_the_first_change_that_has_reached_the_rejecting_site(
-    world, monkeypatch, edits, undone, french_tax
-):
-    kept, values, files = await revision(world), await world.at("b2"), (BASE, SECTIONS)
+@pytest.mark.parametrize("has_later_write", [False, True])
+async def test_the_hint_after_a_rejection_undoes_only_the_commands_own_write(world, monkeypatch, has_later_write):
+    kept, good = await revision(world), SECTIONS.replace("tax: 19", "tax: 21")
 
     class Survey(server_readers.Survey):
         def __init__(self, ctx, prefix, revision, sites):
@@ -233,16 +206,19 @@ async def test_the_hint_to_go_back_begins_with_the_first_change_that_has_reached
             self.programs = lambda: [readers.Reader(state="rejected", revision=kept, rejected=revision, **till)]
             self.counts = lambda: collections.Counter(rejected=1)
 
+        async def run(self, *_arguments):
+            if has_later_write and "printer/port" not in await world.values("till/"):
+                await world.put("till/printer/port", "usb1")
+
+    assert (await world.kv_apply(BASE, good)).exit == 0
+    values = await world.at("b2")
     monkeypatch.setattr(server_readers, "Survey", Survey)
-    monkeypatch.setattr(guarded, "SCHEMA_COST", 0)  # the clock stands still, so the rate limit never recovers
     world.served.ctx.end_grace_period()
-    for edit in edits.split():
-        files = [text.replace(*EDITS[edit]) for text in files]
-        done = await world.kv_apply(*files, "--wait")
-    assert (done.exit, re.findall(r"undoes (.*?) of", done.stderr)) == (5, ["the last 2 changes"] * (undone - 1))
-    hint = shlex.split(re.search(r"`tiercast (kv revert.*?)`", done.stderr)[1])
-    assert (await world.tiercast(*hint, "--yes")).exit == 0
-    assert (await world.at("b2"), (await world.at("b3"))["tax"]) == (values, french_tax)
+    done = await world.kv_apply(BASE, good.replace("tills: 6", "tills: 15"), "--wait")
+    hint = shlex.split(re.search(r"`tiercast (kv .*?)`", done.stderr)[1])
+    assert (done.exit, hint[1]) == (5, "history" if has_later_write else "revert")
+    if not has_later_write:
+        assert ((await world.tiercast(*hint, "--yes")).exit, await world.at("b2")) == (0, values)
 
 
 @pytest.mark.parametrize(("site", "count", "warnings"), [("", 3, 1), ("", 0, 0), ("b1", 3, 0)])

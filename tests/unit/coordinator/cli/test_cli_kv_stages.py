@@ -4,16 +4,20 @@ import json
 
 import msgspec
 import pytest
+from aetcd.rpc import rpc_pb2
 
-from coordinator.cli.commands.keys.settings import kv_readers
+from coordinator.api.etcd import forwarded_writes
+from coordinator.cli.commands.keys.settings import kv_readers, kv_stages
 from coordinator.config.rules import versions
 from coordinator.mic.keyspace.stages import verdicts
 from coordinator.mic.problems import of_staged_settings
 from coordinator.mic.request import change_events
+from coordinator.mic.settings import server_readers
 from coordinator.mic.upgrades import downgrade
+from coordinator.propagation.keys import messages
 from coordinator.store import commands
 from tests.support import conditions, site_world, staged_world
-from tiercast.api import base, holds, kv, staged_changes
+from tiercast.api import base, holds, kv, readers, staged_changes
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -27,6 +31,7 @@ WIDER = site_world.SCHEMA | {"properties": site_world.SCHEMA["properties"] | {"t
 @pytest.fixture
 async def stopped(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(kv_stages, "RETURN_S", 0.0)
     made = staged_world.World(monkeypatch)
     async with made.leader():
         await made.label(staged_world.COUNTRIES)
@@ -162,7 +167,7 @@ async def test_a_freeze_rejects_a_staged_change_and_other_applies_warn(world):
     await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
     assert (await world.kv_apply(HELLO, SECTIONS, "--auto-revert")).exit == 4
     done = await world.kv_apply(HELLO, SECTIONS)
-    assert (done.exit, "frozen" in done.stderr) == (0, True)
+    assert (done.exit, "wait for the thaw" in done.stderr) == (0, True)
 
 
 async def test_a_silent_pilot_times_out(world, monkeypatch):
@@ -170,6 +175,7 @@ async def test_a_silent_pilot_times_out(world, monkeypatch):
     pause_at(world, "b1", banner="Hello")
     done = await world.kv_apply(HELLO, SECTIONS, *STAGES)
     assert (done.exit, "timed out waiting for an answer from till on b1-a" in done.out) == (6, True)
+    assert "correct the settings" not in done.stderr
     assert await world.everywhere("banner") == WELCOME
 
 
@@ -313,6 +319,38 @@ async def test_going_back_keeps_every_later_write(world):
     assert await world.everywhere("tax") == ["19", "19", "9", "9", "19"]
     assert await world.at("b2") == {"tax": "19", "tills": "6"}
     assert (problems(world), (await world.tiercast("kv", "abort", "till/")).exit) == ([], 4)
+
+
+async def test_an_abort_names_the_programs_that_have_not_gone_back(world, monkeypatch):
+    class Survey(server_readers.Survey):
+        def programs(self):
+            for site in ("b1", "b3"):
+                place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "postponed": "it is busy"}
+                yield readers.Reader(prefix="/kv/till/", program="till", pid=1, state="waiting", **place)
+
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    monkeypatch.setattr(server_readers, "Survey", Survey)
+    done = await world.tiercast("kv", "abort", "till/")
+    assert (done.exit, done.stderr) == (0, "warning: till on b1-a may still run the withdrawn values: it is busy\n")
+
+
+@pytest.mark.parametrize(("target", "field"), [("MOD", "mod_revision"), ("VERSION", "version")])
+async def test_compare_and_swap_works_at_the_pilots_etcd_port_after_going_back(world, target, field):
+    async def swap(site):
+        condition = rpc_pb2.Compare(key=b"till/printer/port", target=target, **{field: getattr(seen, field)})
+        put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=condition.key, value=b"usb1"))
+        request = rpc_pb2.TxnRequest(compare=[condition], success=[put]).SerializeToString()
+        write, parts = messages.Write("Txn", request, world.token.text, ""), forwarded_writes.UnsentResponseParts()
+        written = await forwarded_writes.execute_write(world.served, parts, site, write)
+        return written.status or rpc_pb2.TxnResponse.FromString(written.response).succeeded
+
+    await world.put("till/printer/port", "usb0")
+    await world.start({"printer/port": WRONG})
+    await world.end()
+    seen = (await world.snapshot("b1")).get(b"/kv/till/printer/port")
+    assert [await swap(site) for site in ("b3", "b1", "b1")] == [False, True, False]
 
 
 async def test_a_problem_opens_if_the_earlier_schema_forbids_a_later_write(world):

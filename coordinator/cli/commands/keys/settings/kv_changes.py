@@ -263,7 +263,9 @@ def _check_stages(console: session.Session, plan: Plan, review: Review) -> None:
     owner = plan.schemas.find_owner(plan.prefix)
     if not review.is_staged:
         if plan.schemas.is_frozen and not plan.is_empty:
-            console.message("warning: the whole system is frozen, but a freeze does not stop this change")
+            console.message(
+                "warning: the whole system is frozen; the keys change, but roles with `settings` wait for the thaw"
+            )
         if owner is not None and owner.staged == staged_changes.RUNNING and not plan.is_empty:
             console.message("warning: a staged change of this folder is running; in an early stage, this write ends it")
     elif owner is None or (not plan.is_empty and (plan.guard is None or plan.guard.prefix != owner.prefix)):

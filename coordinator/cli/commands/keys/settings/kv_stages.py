@@ -1,5 +1,6 @@
 """Starts and follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
 
+import collections
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -10,12 +11,20 @@ from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.output import printing
 from tiercast import errors
-from tiercast.api import staged_changes
+from tiercast.api import readers, staged_changes
 from tiercast.common import durations, key_names, wording
-from tiercast.connection import api_client, key_requests
+from tiercast.connection import api_client, key_requests, polling
 
 POLL_S: Final = 0.5
 OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
+RETURN_S: Final = 10.0  # for which `kv abort` waits until the programs have the earlier values
+_UNCONFIRMED: Final = {
+    readers.WAITING: "no answer yet",
+    readers.REJECTED: "the earlier values are rejected",
+    readers.CALLBACK_FAILED: "on_change has failed",
+    readers.INVALID_SITE: "the site has no valid earlier values",
+    readers.SILENT: "no recent report",
+}
 _ADVICE: Final = (
     "correct the settings, and run the command again; if the values are right and the program is at fault, a plain "
     "apply (without --stages and --auto-revert) passes"
@@ -150,7 +159,9 @@ def follow(console: session.Session, change: staged_changes.Change, *, is_plain:
             raise
     for line in _describe_end(change):
         say(line)
-    if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED}:
+    if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
+        console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
+    elif change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED}:
         console.message(f"hint: {_ADVICE}")
     return change
 
@@ -195,6 +206,25 @@ def exit_code(change: staged_changes.Change) -> int:
     return _EXITS.get(change.state, exits.Exit.FAILED)
 
 
+def _describe_unconfirmed(console: session.Session, change: staged_changes.Change) -> Iterator[str]:
+    """Wait briefly, and yield the lines about the programs that a change has reached, and that have not gone back."""
+    ask = key_requests.get("readers", {"prefix": change.prefix, "wait": f"{RETURN_S:g}s"})
+    try:
+        answer = console.client().call(msgspec.structs.replace(ask, timeout_s=RETURN_S + polling.SLACK_S))
+    except errors.TiercastError as error:
+        yield f"the programs could not be checked: {error.message}"
+        return
+    state, reached = answer.as_(readers.Readers), set(change.reached_sites)
+    groups = collections.defaultdict[str, dict[str, None]](dict)
+    for one in state.readers:
+        if one.state in _UNCONFIRMED and (one.site in reached if one.server else change.is_written):
+            groups[one.postponed or _UNCONFIRMED[one.state]][f"{one.role or one.program} on {one.host}"] = None
+    for cause, programs in groups.items():
+        yield f"{wording.listing(programs, 10)} may still run the withdrawn values: {cause}"
+    if state.waiting_servers:
+        yield f"the programs on {wording.listing(state.waiting_servers)} could not be checked"
+
+
 @click.command(epilog=options.examples("tiercast kv abort till/"))
 @click.argument("prefix")
 @options.system
@@ -218,4 +248,7 @@ def abort(prefix: str, form: str) -> int:
         raise errors.ConflictError("the staged change has just ended by itself", hint="see `tiercast kv readers`")
     if not printing.print_structured(console, form, answer.body):
         console.say("\n".join(_describe_end(after)) if was_running else "closed the problem of the last staged change")
+    if was_running and after.state != staged_changes.STUCK and (after.reached_sites or after.is_written):
+        for line in _describe_unconfirmed(console, after):
+            console.message(f"warning: {wording.escape_line_breaks(line)}")
     return exits.Exit.FAILED if was_running and after.state == staged_changes.STUCK else exits.Exit.OK
