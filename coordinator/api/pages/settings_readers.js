@@ -54,6 +54,7 @@ function stagedChange({ author, state, stage, stages, waits_for: waitsFor, cause
 
 function details({ state, rejected, reason, postponed, callback_error: error, has_old_secrets: hasOldSecrets }) {
   if (state === "callback_failed") return `${error.includes(" ") ? "" : "on_change raised "}${visible(error)}`;
+  if (state === "waiting" && reason && !rejected) return `Has failed with these values, and is trying them again: ${visible(reason)}`;
   if (postponed) return `Postponed: ${visible(postponed)}`;
   if (hasOldSecrets) return "Still has the old secrets";
   return rejected > 0 ? `Rejected revision ${rejected}${reason && `: ${visible(reason)}`}` : "";

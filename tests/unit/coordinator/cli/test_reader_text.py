@@ -106,3 +106,8 @@ def test_a_wait_outlasts_a_replaced_pod_unless_its_failure_followed_the_command(
     stored = kv.Item(key="/kv/app/a", value="2" if changes else "1", create_revision=1, mod_revision=1, version=1)
     cli.system.answers[V.KV_GET] = kv.Ranged(revision=50, items=(stored,))
     assert wait(cli, [failed(30.0), failed(age_s), listing(till(1, "failed"), till(2))]).exit == code
+
+
+def test_a_program_in_its_second_attempt_is_listed_with_its_failure(cli):
+    cli.system.answers[V.KV_READERS] = listing(till(1, "waiting", revision=0, reason="the program exited with code 9"))
+    assert "trying them again (the program exited with code 9)" in cli.run("kv", "readers", "till/").out

@@ -100,6 +100,8 @@ def describe_programs(state: readers.Readers, wait_s: float) -> Iterator[str]:
 
 
 def _why_waiting(one: readers.Reader) -> str:
+    if one.reason and not one.rejected:
+        return f"it has failed with these values, and is trying them again ({one.reason})"
     return one.postponed or ("the program still has the old secrets" if one.has_old_secrets else "")
 
 
@@ -121,7 +123,8 @@ def _describe_group(group: Sequence[readers.Reader]) -> str:
     if first.state not in {readers.REJECTED, readers.WAITING, readers.SILENT} or not first.pid:
         return text
     if not any(revisions := {one.revision for one in group}):
-        return f"{text}, which {'has' if is_single else 'have'} no valid settings"
+        may_be_starting = first.role or first.restarts
+        return text if may_be_starting else f"{text}, which {'has' if is_single else 'have'} no valid settings"
     verb = "last used" if first.state != readers.REJECTED else "keeps" if is_single else "keep"
     return f"{text}, which {verb} {f'revision {first.revision}' if len(revisions) == 1 else 'earlier revisions'}"
 
