@@ -14,7 +14,7 @@ from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
 from coordinator.mic.upgrades import installs
 from tiercast import errors
-from tiercast.api import base, routes
+from tiercast.api import base, readers, routes, staged_changes
 from tiercast.common import redaction
 
 MOST = 2**63  # the largest number that store and links can encode
@@ -43,6 +43,7 @@ def handler(route: routes.Route) -> Handler:
 def _verb(route: routes.Route) -> Verb:
     act = handler(route)
     is_kv = permissions.area(route.verb) == permissions.area(base.Verb.KV_GET)
+    may_quote_log = not is_kv or route.answer in {readers.Readers, staged_changes.Found}
     may_wait = "wait_s" in route.request.__struct_fields__ and route.verb is not base.Verb.KV_WATCH
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
@@ -55,7 +56,7 @@ def _verb(route: routes.Route) -> Verb:
                 response = await act(ctx, caller, request)
         else:
             response = await act(ctx, caller, request)
-        return response if is_kv else program_output.visible_part(ctx, caller, response)
+        return program_output.visible_part(ctx, caller, response) if may_quote_log else response
 
     return done
 

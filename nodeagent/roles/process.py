@@ -348,9 +348,7 @@ class ProcessRole:
         """Report a failure to the role's settings, and return whether the program starts again with other values."""
         if self._settings is None:
             return False
-        headings = [line for line in self._record.last_lines() if line[:1].strip()]  # not the frames of a stack trace
-        quote = f"; its log ends with: {headings[-1][-startup.TAIL_BYTES :]}" if headings else ""
-        return self._settings.on_failure(f"the program {problem}{quote}", is_clean=is_clean)
+        return self._settings.on_failure(f"the program {problem}{self._record.quote_error()}", is_clean=is_clean)
 
     # --- files -----------------------------------------------------------------------------------------------------
 
@@ -559,7 +557,7 @@ class ProcessRole:
             case machine.ReportDown():
                 pass
             case machine.CrashLooping(crashes=crashes, detail=detail):
-                sentence = describe_crash_loop(crashes, detail, self._log_excerpt(), daemonized=self._daemonized)
+                sentence = describe_crash_loop(crashes, detail, self._record.quote_error(), daemonized=self._daemonized)
                 self._watch.handle(readiness.CrashLooping(sentence))
             case machine.Finished(status=status, detail=detail):
                 self._on_finished(status, detail)
@@ -572,11 +570,7 @@ class ProcessRole:
             self._watch.handle(readiness.Finished(None))
         else:
             guess = DAEMONIZED if status == 0 else ""
-            self._watch.handle(readiness.Finished(detail + self._log_excerpt() + guess))
-
-    def _log_excerpt(self) -> str:
-        lines = self._record.last_lines()
-        return f"; its log ends with: {lines[-1][-startup.TAIL_BYTES :]}" if lines else ""
+            self._watch.handle(readiness.Finished(detail + self._record.quote_error() + guess))
 
 
 def describe_crash_loop(crashes: int, detail: str, quote: str = "", *, daemonized: bool) -> str:

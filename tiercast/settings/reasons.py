@@ -47,7 +47,8 @@ class Fault(NamedTuple):
     def for_readers(self, texts: Mapping[str, str]) -> str:
         """Return `message` if it quotes only these keys and none of their passwords, and otherwise `report`."""
         lines = (redaction.mask_line(f"{name}: {text}") for name, text in texts.items())
-        return self.report if self.inserted and self.inserted.difference(*map(_WORD.findall, lines)) else self.message
+        quotes_more = self.inserted and self.inserted.difference(*map(_WORD.findall, lines))
+        return self.report if quotes_more else redaction.mask_urls(self.message)
 
 
 def explain(error: Exception, validators: Iterable[types.CodeType], *, has_secrets: bool) -> Iterator[Fault]:

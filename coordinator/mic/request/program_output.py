@@ -20,7 +20,9 @@ _INTRODUCTION = (
 )
 _OUTPUT = re.compile(rf"(?:{_INTRODUCTION}).*", re.DOTALL)
 _ANY_OUTPUT = re.compile(rf'{_INTRODUCTION}|"said":\["'.encode())
-_STATUS_FIELDS = frozenset({"reason", "detail", "waits", "message", "problem", "cause"})
+_STATUS_FIELDS = frozenset(
+    {"reason", "detail", "waits", "message", "problem", "cause", "postponed", "waits_for", "notes"}
+)
 _Value = TypeVar("_Value")
 
 

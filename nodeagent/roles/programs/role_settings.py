@@ -382,7 +382,7 @@ class RoleSettings:
 
 
 def _fit(text: str) -> str:
-    return wording.shorten(wording.escape_line_breaks(text), limits.DETAIL_CHARACTERS)
+    return wording.shorten(wording.escape_line_breaks(redaction.mask_urls(text)), limits.DETAIL_CHARACTERS)
 
 
 def _report(health: role.Health, code: str, detail: str) -> role.Report:

@@ -4,6 +4,7 @@ file next to the log.
 
 from coordinator import effects
 from nodeagent.roles import process_params
+from nodeagent.roles.programs import last_error
 from nodeagent.supervision import exits, output
 from tiercast.api import program_messages
 from tiercast.common import redaction
@@ -45,6 +46,11 @@ class RunRecorder:
         """Return the last lines that the latest run printed."""
         lines = output.latest_run_lines(self._log, exits.OUTPUT_BYTES)
         return tuple(redaction.redact_tokens(line) for line in lines[-OUTPUT_LINES:])
+
+    def quote_error(self) -> str:
+        """Return an addition to a status text that quotes the latest run's error, if that run has printed anything."""
+        text = last_error.quote(output.latest_run_lines(self._log, last_error.SEARCHED_BYTES))
+        return text and f"; its log ends with: {text}"
 
     def _save(self, history: program_messages.History) -> None:
         self._history = history

@@ -375,6 +375,11 @@ def test_a_report_quotes_only_keys_and_no_password_of_a_url(base, monkeypatch):
     assert is_quoted == (base is not pydantic_settings.BaseSettings)
 
 
+def test_a_report_of_an_invalid_choice_has_no_password_of_a_url():
+    model = msgspec.defstruct("Shop", [("mode", Literal["fast"])])
+    assert "postgres://app:*******@db" in report(model, {"mode": "postgres://app:hunter2@db"})
+
+
 def test_a_generic_secret_is_write_only():
     model = pydantic.create_model("Shop", pin=(pydantic.Secret[int] | None, None))
     assert "writeOnly" in folders.problems(models.describe(model), {"pin": "1234"})[0]
