@@ -1,5 +1,6 @@
 """Reads what `keyspace.sites.evaluation` needs for one folder, and turns its outcome into operations on the store."""
 
+import functools
 from collections.abc import Iterable, Sequence
 
 import anyio.to_thread
@@ -69,6 +70,8 @@ async def evaluate_write(
     operations: Sequence[commands.Operation],
     schema: owned_folders.Schema | None,
     items: Sequence[site_values.NewSection] | None,
+    *,
+    is_return: bool = False,
 ) -> evaluation.Outcome:
     """Evaluate some operations, after which the folder has this schema, and these sections unless they are None.
     Raises `UsageError` if sections would be left without a schema, `RefusedError` if a coordinator is too old for
@@ -79,12 +82,13 @@ async def evaluate_write(
     own = stored if items is None else await anyio.to_thread.run_sync(sections.parse, folder, items, stored)
     if own and schema is None:
         raise _unowned_error(folder, has_sections=bool(stored))
-    if own and own.text != stored.text:
+    if own and own.text != stored.text and not is_return:
         require_new_coordinators(ctx, ctx.state.expanded)
     before, table = await read_content(ctx.kv, folder)
     base = sections.Base(folder, folder_keys.after(folder, before.base.entries.values(), operations))
     after = evaluation.Content(base, own, await checkers(ctx.kv.schemas, folder, schema))
-    return await long_work.run(evaluation.evaluate, audience(ctx, folder), table, before, after)
+    evaluate = functools.partial(evaluation.evaluate, is_return=is_return)
+    return await long_work.run(evaluate, audience(ctx, folder), table, before, after)
 
 
 async def evaluate_stored(ctx: context.RequestContext, folder: bytes, sites: sections.Audience) -> evaluation.Outcome:

@@ -5,6 +5,7 @@ Invariants:
 - A site never gets values that break the schema. It keeps what it has, or does without the folder.
 - A write is rejected if it gives any site a problem that the site does not already have.
 - A write takes a staged change away from its sites.
+- When a staged change goes back, an invalid site gives up as much of the change as its schema allows.
 - Only the sites whose values may change are merged and checked.
 """
 
@@ -79,12 +80,17 @@ class Outcome:
         )
 
 
-def evaluate(audience: sections.Audience, table: site_table.Table, before: Content, after: Content) -> Outcome:
+def evaluate(
+    audience: sections.Audience, table: site_table.Table, before: Content, after: Content, *, is_return: bool = False
+) -> Outcome:
     """Call it in a thread. If only the document may have changed, `after` must be `before`, and nothing is rejected.
     Raises `TooLargeError` if a write would need too much work.
+
+    `is_return` takes a staged change back: by a write, or from its early sites if `after` is `before`. The outcome is
+    then complete even if it has rejections, which only a later write can have caused.
     """
     outcome = Outcome(audience, table, before, after)
-    _Evaluation(outcome).run()
+    _Evaluation(outcome, is_return=is_return).run()
     return outcome
 
 
@@ -93,28 +99,29 @@ _Members = dict[tuple[site_table.Row, tuple[str, ...]], list[names.SiteName]]
 
 
 class _Evaluation:
-    def __init__(self, outcome: Outcome) -> None:
-        self._outcome, self._table = outcome, outcome.table
+    def __init__(self, outcome: Outcome, *, is_return: bool) -> None:
+        self._outcome, self._table, self._is_return = outcome, outcome.table, is_return
         self._before, self._after = before, after = outcome.before, outcome.after
         self._is_write = after is not before
         self._has_new_schema = list(before.checkers) != list(after.checkers)
         self._changed_sections = after.sections.changes_from(before.sections)
         self._changed_items = before.base.values.items() ^ after.base.values.items()
-        is_checked = before.sections or after.sections or self._has_new_schema
+        is_checked = after.sections or (not is_return and (before.sections or self._has_new_schema))
         self._validator = validation.Validator(after.base.folder, after.checkers if is_checked else ())
         self._merger = sections.Merger(after.sections, after.base)
         self._earlier_validator = validation.Validator(after.base.folder, before.checkers)
 
     def run(self) -> None:
         outcome = self._outcome
-        if self._is_write:
+        is_new = self._is_write and not self._is_return
+        if is_new:
             self._check_size()
-            outcome.rejections = {problem: [] for problem in self._invalid_keys()}
-            if outcome.rejections:
-                return
+        outcome.rejections = {problem: [] for problem in self._invalid_keys()} if self._is_write else {}
+        if is_new and outcome.rejections:
+            return
         for (row, selectors), sites in self._affected_sites().items():
             outcome.groups.append(group := self._assign(sites, row, selectors))
-            for problem in self._new_problems(group) if self._is_write else ():
+            for problem in self._new_problems(group) if is_new else ():
                 outcome.rejections.setdefault(problem, []).extend(sites)
 
     def _check_size(self) -> None:
@@ -160,8 +167,8 @@ class _Evaluation:
             if (row := rows.get(name)) is None:
                 row = next((rows[one] for one in sites[name].former if one in rows), self._table.row(name))
                 affected[row, selectors].append(name)
-            elif not self._is_write and row.state is site_table.State.STAGED:
-                continue  # its change ends if the document affects it
+            elif not self._is_write and (row.state is site_table.State.STAGED) != self._is_return:
+                continue  # only a return changes the row of an early site, and it changes no other row
             elif affects_all or row.state or row.selectors != selectors or not changed.isdisjoint(selectors):
                 affected[row, selectors].append(name)
             elif self._changed_items:
@@ -192,8 +199,45 @@ class _Evaluation:
         must_check = row.state or self._has_new_schema or is_first or self._has_changed(row, values)
         if must_check and (problems := self._validator.of_site(values)):
             kept = resolution.keep(self._table, row, self._before.base, self._after.base)
+            if row.state is site_table.State.STAGED or (self._is_return and row.state is not site_table.State.WITHHELD):
+                if (taken_back := self._take_back(row)) is not None:
+                    kept = kept._replace(overrides=functools.partial(sections.difference, taken_back, self._after.base))
+                elif not row.state and row.selectors == selectors:
+                    for problem in problems:
+                        self._outcome.rejections.setdefault(problem, []).extend(sites)
             return Group(sites, kept._replace(selectors=selectors), problems)
         return Group(sites, resolution.Assignment(row, overrides, selectors))
+
+    def _take_back(self, row: site_table.Row) -> sections.Values | None:
+        """Return the values with which an invalid site leaves a staged change, or None if it must keep everything."""
+        before, after = self._before.base, self._after.base
+        held = resolution.overrides_of(self._table, row).over(before)
+        if row.state is site_table.State.KEPT:  # the row has its new selectors, so only its values show their origin
+            origins = ((name, self._earlier_values.get((name, held.get(name)), ())) for name in {*held, *after.values})
+            earlier = {name: next(iter(values)) for name, values in origins if len(values) == 1}
+        else:
+            earlier = self._merge_earlier(row.selectors)
+        added = {name for name, _ in held.items() & self._changed_items} - after.values.keys()
+        choices = [earlier] if row.state is site_table.State.STAGED else []  # exactly what the site had before
+        choices += ({name: held[name] for name in held.keys() - added} | earlier, held | earlier)
+        known = set(self._validator.of_site(held))
+        return next((one for one in choices if one != held and known.issuperset(self._validator.of_site(one))), None)
+
+    def _merge_earlier(self, selectors: Sequence[str]) -> dict[bytes, bytes]:
+        remaining = tuple(filter(self._after.sections.by_selector.__contains__, selectors))
+        return self._merger.merge(remaining).over(self._after.base)
+
+    @functools.cached_property
+    def _earlier_values(self) -> Mapping[tuple[bytes, bytes | None], set[bytes]]:
+        """For each name and withdrawn value, what a return writes in its place, in the base and in any section."""
+        found, withdrawn = collections.defaultdict(set), self._before
+        for name, value in self._changed_items & self._after.base.values.items():
+            found[name, withdrawn.base.values.get(name)].add(value)
+        for selector in self._changed_sections.keys() & withdrawn.sections.by_selector.keys():
+            earlier, own = self._merge_earlier((selector,)), withdrawn.sections.merge((selector,), withdrawn.base)
+            for name in own.values.keys() & earlier.keys():
+                found[name, own.values[name]].add(earlier[name])
+        return found
 
     def _new_problems(self, group: Group) -> Sequence[checking.Problem]:
         """Return the problems of a group, without those that a change of the document has already caused."""

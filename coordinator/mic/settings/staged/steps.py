@@ -19,7 +19,7 @@ from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.mic.keyspace import history_recorder, owned_folders, schema_problems, transactions
 from coordinator.mic.keyspace.sites import effects, evaluation, resolution, sections, validation
-from coordinator.mic.keyspace.stages import inverse, record, selection
+from coordinator.mic.keyspace.stages import inverse, record
 from coordinator.mic.kv import guarded, site_changes
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import event_log, keys, records
@@ -55,7 +55,12 @@ class Candidate(NamedTuple):
 
 
 async def evaluate(
-    ctx: context.RequestContext, folder: bytes, content: record.Content, *, checks_base: bool = True
+    ctx: context.RequestContext,
+    folder: bytes,
+    content: record.Content,
+    *,
+    is_return: bool = False,
+    is_checked: bool = True,
 ) -> Candidate:
     """Raises `UsageError` if the result would break a schema, and the errors of `site_changes.evaluate_write`."""
     space, operations = keyspace(ctx), content.operations(folder)
@@ -64,11 +69,11 @@ async def evaluate(
     if schema is None:
         raise errors.RefusedError(f"{upward_keys.format_key(folder)} no longer has a schema of its own")
     items = None if content.sections is None else tuple(sections.Sections(content.sections).by_selector.values())
-    outcome = await site_changes.evaluate_write(ctx, folder, operations, schema, items)
-    after, problems = outcome.after, effects.rejected_keys(outcome)
-    if change:
+    outcome = await site_changes.evaluate_write(ctx, folder, operations, schema, items, is_return=is_return)
+    after, problems = outcome.after, effects.rejected_keys(outcome) if is_checked else []
+    if change and is_checked:
         await guarded.check_result(space, change, operations, is_complete=not after.sections)
-    if checks_base and not (problems or after.sections):
+    if is_checked and not (problems or after.sections):
         validator = validation.Validator(folder, after.checkers)
         problems += await anyio.to_thread.run_sync(validator.of_site, after.base.values)
     if problems:
@@ -162,7 +167,7 @@ class Folder:
                 cause += ", and the values stay in the folder" if last.change.is_written else ""
                 last = last.ended(new.change.started, state=staged_changes.SUPERSEDED, cause=cause)
             new = new.with_change(earlier=record.outcomes(last.change))
-        await self._commit(new, await anyio.to_thread.run_sync(self._release_pilots), self.content)
+        await self._write(new, await anyio.to_thread.run_sync(self._release_pilots))
         self.event = new.change, f"started with {wording.count(len(new.change.stages), 'stage')}"
 
     async def deliver(self, new: record.Record, candidate: Candidate) -> None:
@@ -204,7 +209,7 @@ class Folder:
         if own.change.is_written:
             ended = await self._write_inverse(ended, ending.account)
         else:
-            await self._commit(ended, await anyio.to_thread.run_sync(self._release_pilots), self.content)
+            ended = await self._write_return(ended, await anyio.to_thread.run_sync(self._release_pilots))
         outcome = "could not go back" if ended.change.state == staged_changes.STUCK else "went back"
         self.event = ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}"
 
@@ -220,14 +225,24 @@ class Folder:
         notes = (f"kept the later writes to {wording.listing(kept)}",) if kept else ()
         try:
             has_changed = bool(find_disturbance(self._ctx, self.running, self.content.base))
-            candidate = await evaluate(self._ctx, self._folder, content, checks_base=has_changed)
-            done = ended.with_change(notes=(*notes, *ended.change.notes))
-            await self._write(done, candidate, account)
+            candidate = await evaluate(self._ctx, self._folder, content, is_return=True, is_checked=has_changed)
+            done = await self._write_return(ended.with_change(notes=(*notes, *ended.change.notes)), candidate, account)
         except REFUSALS as error:
             reason = "; ".join(filter(None, (ended.change.reason, f"going back has failed: {error.message}")))
             done = ended.with_change(state=staged_changes.STUCK, reason=reason, has_problem=True, notes=())
             await self._commit(done, (), self.content)
         return done
+
+    async def _write_return(self, ended: record.Record, candidate: Candidate, account: str = "") -> record.Record:
+        reached = set(ended.change.reached_sites)
+        groups = (one for one in candidate.outcome.groups if one.assignment.state is site_table.State.KEPT)
+        if kept := reached.intersection(site for one in groups for site in one.sites):
+            note = (
+                f"the earlier settings are invalid at {effects.format_sites(kept)}, where the change may stay in part"
+            )
+            ended = ended.with_change(notes=(note, *ended.change.notes))
+        await self._write(ended, candidate, account)
+        return ended
 
     def _read_present(self) -> inverse.Present:
         """A restore can renumber the keys, so only their values count after one. The history shows deletions."""
@@ -257,37 +272,24 @@ class Folder:
         return (f"offline, and may keep the change until they reconnect: {wording.listing(offline)}",) * bool(offline)
 
     def _give(self, sites: Collection[str], outcome: evaluation.Outcome) -> Sequence[commands.Operation]:
-        table, after, assignments = outcome.table, outcome.after, {}
+        table, base, after, assignments = outcome.table, self.content.base, outcome.after, {}
 
         def differing(selectors: tuple[str, ...]) -> sections.Overrides:
             own = after.sections.merge(selectors, after.base)
-            return sections.difference(own.over(after.base), self.content.base, own.values)
+            return sections.difference(own.over(after.base), base, own.values)
 
         for name in map(names.SiteName, sites):
             selectors = after.sections.matching(name, outcome.audience.sites[name])
             overrides = functools.partial(differing, selectors)
             assignments[name] = resolution.Assignment(table.row(name), overrides, selectors, _STAGED)
-        return self._assign(assignments)
-
-    def _release_pilots(self) -> Sequence[commands.Operation]:
-        """The folder's values are not checked, because an invalid site would keep what it has, which is the change."""
-        sites, content = site_changes.audience(self._ctx, self._folder).sites, self.content
-        return self._assign({
-            name: resolution.Assignment(
-                row,
-                functools.partial(selection.overrides, content, name, sites[name]),
-                content.sections.matching(name, sites[name]),
-            ) if name in sites else None
-            for name, row in self._owned.table_of(self._folder).rows.items()
-            if row.state is _STAGED
-        })  # fmt: skip
-
-    def _assign(self, rows: resolution.Assignments) -> Sequence[commands.Operation]:
-        table, base = self._owned.table_of(self._folder), self.content.base
-        following = resolution.resolve(table, base, base, rows, is_closed=table.is_closed)
+        following = resolution.resolve(table, base, base, assignments, is_closed=table.is_closed)
         return list(site_changes.table_writes(self._folder, table, following))
 
-    async def _write(self, new: record.Record, candidate: Candidate, account: str) -> None:
+    def _release_pilots(self) -> Candidate:
+        sites, table = site_changes.audience(self._ctx, self._folder), self._owned.table_of(self._folder)
+        return Candidate(evaluation.evaluate(sites, table, self.content, self.content, is_return=True), (), ())
+
+    async def _write(self, new: record.Record, candidate: Candidate, account: str = "") -> None:
         tables = await anyio.to_thread.run_sync(site_changes.record_writes, candidate.outcome)
         await self._commit(new, (*candidate.keys, *tables, *candidate.schema), candidate.outcome.after, account)
 

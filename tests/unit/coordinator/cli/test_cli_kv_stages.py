@@ -10,7 +10,7 @@ from coordinator.api.etcd import forwarded_writes
 from coordinator.cli.commands.keys.settings import kv_readers, kv_stages
 from coordinator.config.rules import versions
 from coordinator.mic.keyspace.stages import verdicts
-from coordinator.mic.problems import of_staged_settings
+from coordinator.mic.problems import of_site_values, of_staged_settings
 from coordinator.mic.request import change_events
 from coordinator.mic.settings import server_readers
 from coordinator.mic.upgrades import downgrade
@@ -257,6 +257,47 @@ async def test_a_relabelled_pilot_goes_back(world):
     await world.label(staged_world.COUNTRIES | {"b1": "fr"})
     assert (await world.end()).state == "went_back"
     assert await world.at("b1") == {"tax": "20", "tills": "2", "banner": "Welcome"}
+
+
+@pytest.mark.parametrize("stages", [("site:b1",), ()])
+async def test_a_site_that_a_new_label_has_made_invalid_goes_back_to_its_own_values(world, stages):
+    pause_at(world, "b1", banner="Hello")
+    sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "20"}}
+    await world.start({"banner": "Hello", "printer/port": "usb1"}, stages, sections=sections)
+    await world.reach(1)
+    await world.label(staged_world.COUNTRIES | {"b1": "es"})
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
+    assert await world.at("b1") == await world.at("b5") == {"tax": "19", "tills": "2", "banner": "Welcome"}
+    assert [one.cause for one in of_site_values.find_problems(world.served.ctx)] == [
+        "the earlier values stay in use at site b1"
+    ]
+
+
+@pytest.mark.parametrize("has_later_write", [False, True])
+async def test_a_change_goes_back_although_it_has_added_the_section_of_a_new_site(world, has_later_write):
+    await world.label(staged_world.COUNTRIES | {"b6": "es"})
+    pause_at(world, "b1", banner="Hello")
+    sections = {f"label:country={one}": {"tax": tax} for one, tax in (("de", "19"), ("fr", "20"), ("es", "21"))}
+    await world.start({"banner": "Hello", "printer/port": "usb1"}, (), sections=sections)
+    await world.reach(1)
+    if has_later_write:
+        await world.put("till/tills", "2")
+    done = await world.tiercast("kv", "abort", "till/")
+    assert (done.exit, "invalid at site b6" in done.out, await world.everywhere("banner")) == (0, True, WELCOME)
+    assert await world.at("b6") == {"tax": "21", "tills": "2", "banner": "Welcome"}
+
+
+async def test_a_change_is_stuck_if_a_later_write_makes_the_earlier_values_of_its_sites_invalid(world):
+    schema = site_world.SCHEMA | {
+        "if": {"properties": {"tills": {"const": 9}}},
+        "then": {"properties": {"tax": {"maximum": 8}}},
+    }
+    assert (await world.kv_apply(schema=schema)).exit == 0
+    pause_at(world, "b1", tax="7")
+    await world.start({}, (), sections={"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "8"}})
+    await world.reach(1)
+    await world.put("till/tills", "9")
+    assert ((await world.tiercast("kv", "abort", "till/")).exit, world.change.state) == (5, "stuck")
 
 
 async def test_a_new_leader_continues_the_change(stopped):
