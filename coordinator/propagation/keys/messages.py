@@ -41,6 +41,15 @@ class Grant(msgspec.Struct, frozen=True, array_like=True):
     """The prefixes of the keys that the token may read at the coordinator."""
 
 
+class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
+    """From the store revision `first` until before `end`, a site has had values of a staged change that went back."""
+
+    folder: str
+    """The innermost folder of the keys."""
+    first: int
+    end: int
+
+
 class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The digests of one site's published keys at one store revision. The coordinator signs this value, and
     receivers verify their keys against it.
@@ -62,6 +71,8 @@ class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The revision of the last purge of any key. When it changes, a receiver rewrites its file of keys."""
     withheld: tuple[bytes, ...] = ()
     """The folders that the site does not get, because its values are invalid. No prefix in `digests` overlaps them."""
+    withdrawals: tuple[Withdrawal, ...] = ()
+    """They are listed only while the site is frozen."""
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):

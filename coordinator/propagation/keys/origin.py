@@ -236,6 +236,7 @@ class Origin:
             max(deleted_until, self._reshaped_at.get(site, 0)),
             self.last_purge,
             self._lacking.get(site, ()),
+            signer.withdrawals.get(site, ()),
         )
 
 
@@ -247,6 +248,7 @@ class Signer:
         self.sign = sign
         self.grants: Grants = {}
         """The grants that are signed together with the digests of each site."""
+        self.withdrawals: Mapping[names.SiteName, tuple[messages.Withdrawal, ...]] = {}
         self._term = term
         self._count = 0
 

@@ -5,6 +5,7 @@
 Invariants:
 
 - A freeze or `restart_when` delays every restart of a working program, and never the return from values that fail.
+  A freeze also lets the program leave the values of a staged change that has gone back.
 - A failure counts against the role's parameters only if no other values are left to try.
 - The role's status names the folder. Only the acknowledgement, which the folder's readers see, has the reason.
 """
@@ -285,8 +286,11 @@ class RoleSettings:
             await self._control.restart(lambda: self._fallback.on_stop(self._now()))
 
     async def _ask_about_freeze(self) -> str:
+        running, newest = (
+            one.snapshot.revision if one else 0 for one in (self._fallback.running, self._fallback.newest)
+        )
         try:
-            until = await self._feed.frozen_until()
+            until = await self._feed.frozen_until(running, newest)
         except errors.TiercastError as error:
             return f"it is not known whether the site is frozen: {error.message}"
         if not until:

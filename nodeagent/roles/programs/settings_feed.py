@@ -12,6 +12,7 @@ import anyio
 import msgspec
 
 from coordinator import role
+from coordinator.propagation.keys import messages
 from tiercast import errors
 from tiercast.api import kv, readers
 from tiercast.common import key_names
@@ -41,6 +42,7 @@ class _Runtime:
 
 class _Freeze(msgspec.Struct):
     until: float
+    withdrawals: tuple[messages.Withdrawal, ...] = ()
 
 
 class Feed:
@@ -76,9 +78,13 @@ class Feed:
                 on_result(error)
             await anyio.sleep(RETRY_S)
 
-    async def frozen_until(self) -> float:
-        """Return the Unix time until which the site is frozen, or 0 if it is not."""
-        return msgspec.json.decode(await self._ask({"get": "freeze"}), type=_Freeze).until
+    async def frozen_until(self, running: int, newest: int) -> float:
+        """Return the Unix time until which a freeze delays a restart between the values of two revisions, or 0. No
+        freeze keeps a program on values that an abort or an automatic return has withdrawn.
+        """
+        freeze = msgspec.json.decode(await self._ask({"get": "freeze"}), type=_Freeze)
+        own = (one for one in freeze.withdrawals if one.folder.startswith(self.prefix))
+        return 0.0 if any(one.first <= running < one.end <= newest for one in own) else freeze.until
 
     async def acknowledge(self, ack: readers.Ack) -> float:
         """Send a report, and return the seconds until the next one is due."""

@@ -14,7 +14,7 @@ import msgspec
 from coordinator.config import expansion, published_keys, references, topology
 from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
-from coordinator.propagation.keys import hash_tree, snapshot
+from coordinator.propagation.keys import hash_tree, messages, snapshot
 from nodeagent.servershell import core
 from tiercast import errors
 from tiercast.api import kv
@@ -51,6 +51,10 @@ class Reader:
     def __init__(self, copy: replica.Replica, published: Callable[[], tuple[bytes, ...]]) -> None:
         self._copy = copy
         self._published = published
+
+    @property
+    def withdrawals(self) -> tuple[messages.Withdrawal, ...]:
+        return () if self._copy.current is None else self._copy.current.head.withdrawals
 
     async def read(self, selection: Selection) -> kv.LocalKeys:
         """Return the selected keys. Raises `UsageError` if they are not published to this server,

@@ -10,6 +10,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, topology
 from coordinator.propagation import mirror, site_reader
+from coordinator.propagation.keys import messages
 from coordinator.propagation.protocol import objects
 from tiercast.api import service_messages
 
@@ -43,6 +44,8 @@ class LocalFreeze(msgspec.Struct, frozen=True):
 
     until: float = 0.0
     """The Unix time at which the freeze ends, or 0 if there is none."""
+    withdrawals: tuple[messages.Withdrawal, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The values that a role may leave despite the freeze."""
 
 
 def find_freeze(

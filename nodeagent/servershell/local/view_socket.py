@@ -227,7 +227,8 @@ class LocalViewServer:
         if uid is not None:
             raise errors.NotAllowedError("only root and the server agent's user may read the configuration")
         if subject == "freeze":
-            await _send(stream, self.find_freeze())
+            withdrawals = (self._keys and self._keys.reader.withdrawals) or msgspec.UNSET
+            await _send(stream, msgspec.structs.replace(self.find_freeze(), withdrawals=withdrawals))
             return
         self.notify()  # for all clients: those already connected must receive the change too
         if request.watch is None:
