@@ -4,12 +4,15 @@ The coordinator is real. Each site has one simulated server, which connects with
 makes the requests of `kv apply`. The schema of the two changes has no rule that depends on values, so that checking
 it costs almost nothing. The dry run changes a schema with such a rule, so that every site is checked.
 The two chains and their two folders take turns, because the speed of a machine varies.
+
+Two further coordinators show the memory for many shared values, which one has in a label's section and one in the base.
 """
 
 import asyncio
 import collections
 import contextlib
 import functools
+import pathlib
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Sequence
@@ -35,10 +38,13 @@ OWN_KEYS: Final = 5  # of each site, besides the tax of its country
 COUNTRIES: Final = 10
 WARM_UP: Final = 2  # changes
 DRY_RUNS: Final = 3
+SHARED_KEYS: Final = 300
+MEMORY_APPLIES: Final = 10
 PAUSE_S: Final = 0.1  # between two changes
 SMALL_ADDRESS: Final = "127.0.71.2"
 _NAMES: Final = ("tax", *(f"setting{number}" for number in range(1, KEYS)))
 _SCHEMA: Final = {"properties": {name: {"type": "integer"} for name in _NAMES}, "required": list(_NAMES)}
+_TEXTS: Final = {"texts": {"type": "object", "additionalProperties": {"type": "string"}}}
 _CONDITION: Final = {"if": {"properties": {"tax": {"const": 0}}}, "then": {"properties": {"setting1": {"minimum": 0}}}}
 _T = TypeVar("_T")
 
@@ -49,7 +55,7 @@ def _document(sites: int, address: str) -> bytes:
     branches = {
         f"s{number}": {
             "like": "branch",
-            "labels": {"country": str(number % COUNTRIES)},
+            "labels": {"country": str(number % COUNTRIES), "kind": "shop"},
             "servers": {"a": f"127.73.{number // 250}.{number % 250 + 1}"},
         }
         for number in range(1, sites)
@@ -167,6 +173,17 @@ class _Chain:
         await running
         self.samples["slowest_read_ms"].append(1000 * slowest_s)
 
+    async def measure_peak_mib(self, *, is_in_section: bool) -> float:
+        """Give each site a number, change all shared values several times, and return the coordinator's peak memory."""
+        own = [{"selector": f"site:{site}", "values": {"tax": site[1:]}} for site in self.sites]
+        schema = {"properties": {name: {"type": "integer"} for name in _NAMES} | _TEXTS}
+        for number in range(MEMORY_APPLIES):
+            shared = {f"texts/t{one}": f"v{number}" for one in range(SHARED_KEYS)}
+            self.sections = [{"selector": "label:kind=shop", "values": shared}, *own] if is_in_section else own
+            await self.apply(FOLDER, {} if is_in_section else shared, len(self.sites), None if number else schema)
+        status = await asyncio.to_thread(pathlib.Path(f"/proc/{self.pids[0]}/status").read_text)
+        return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+
     def figures(self) -> dict[str, float]:
         medians = {name: statistics.median(samples) for name, samples in self.samples.items()}
         return medians | {"other_sites_reached": max(self.samples["other_sites_reached"])}
@@ -188,12 +205,13 @@ async def _chain(sites: int, address: str) -> AsyncIterator[_Chain]:
             async with published.watching(watchers):
                 for folder in (FOLDER, PLAIN):
                     await chain.apply(folder, dict.fromkeys(_NAMES, "0"), len(chain.sites), _SCHEMA)
-                await chain.add_sections()
                 yield chain
 
 
 async def _take_turns(chains: Sequence[_Chain], changes: int) -> None:
     turns = [(number, number > WARM_UP, chain) for number in range(1, WARM_UP + changes + 1) for chain in chains]
+    for chain in chains:
+        await chain.add_sections()
     for number, counts, chain in turns:
         for figure, folder in (("shared_without_sections_cpu_ms", PLAIN), ("shared_cpu_ms", FOLDER)):
             await chain.sample_cpu(figure, chain.change_shared_value(folder, number), is_counted=counts)
@@ -204,12 +222,21 @@ async def _take_turns(chains: Sequence[_Chain], changes: int) -> None:
         await chain.sample_dry_run()
 
 
+async def measure_memory(sites: int) -> dict[str, float]:
+    peaks_mib = {}
+    for figure, is_in_section in (("base_peak_mib", False), ("label_peak_mib", True)):
+        async with _chain(sites, systems.C1.address) as chain:
+            peaks_mib[figure] = await chain.measure_peak_mib(is_in_section=is_in_section)
+    return peaks_mib | {"label_extra_mib": peaks_mib["label_peak_mib"] - peaks_mib["base_peak_mib"]}
+
+
 async def measure(sites: int, changes: int) -> list[measures.Measure]:
     """Measure a chain with this many sites and one with a tenth of them, and return the figures with their ratios."""
+    memory = await measure_memory(sites)
     async with _chain(sites // 10, SMALL_ADDRESS) as few, _chain(sites, systems.C1.address) as many:
         used = load.Used([*few.pids, *many.pids])
         await _take_turns((few, many), changes)
-        small, large = few.figures(), many.figures()
+        small, large = few.figures(), many.figures() | memory
         large |= {
             "one_site_cpu_ratio": large["one_site_cpu_ms"] / small["one_site_cpu_ms"],
             "shared_cpu_ratio": large["shared_cpu_ms"] / large["shared_without_sections_cpu_ms"],

@@ -11,7 +11,7 @@ from coordinator.cli.commands.keys.settings import settings_keys
 from coordinator.config.reading import positions
 from tiercast.common import limits, redaction
 
-_TOKEN: Final = re.compile(
+TOKEN: Final = re.compile(
     r"#[^\n]*"
     r'|"""(?:[^"\\]|\\(?s:.)|"(?!""))*+"{0,5}'
     r"|'''(?:[^']|'(?!''))*+'{0,5}"
@@ -75,7 +75,7 @@ class _Locator:
     """Finds the position and the spelling of each value in a text that `tomllib` has accepted."""
 
     def __init__(self, text: str) -> None:
-        self._tokens = [(one[0], one.start()) for one in _TOKEN.finditer(text) if one[0][0] != "#"]
+        self._tokens = [(one[0], one.start()) for one in TOKEN.finditer(text) if one[0][0] != "#"]
         self._lines = [0, *(match.end() for match in re.finditer("\n", text))]
         self._index = 0
         self._lengths: dict[_Path, int] = {}
