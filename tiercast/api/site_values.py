@@ -83,6 +83,18 @@ class ValueChange(msgspec.Struct, frozen=True, kw_only=True):
     """Empty if the section matches no site."""
 
 
+class Loss(msgspec.Struct, frozen=True, kw_only=True):
+    """Entries of the base or of an earlier section that a section drops without `!override`."""
+
+    key: str
+    """The mapping that the section replaces as a whole."""
+    section: str
+    entries: tuple[str, ...]
+    """The first of the lost entries, relative to `key`."""
+    count: int
+    sites: tuple[str, ...] = ()
+
+
 class Effect(msgspec.Struct, frozen=True, kw_only=True):
     """What a change of a folder would do at the sites."""
 
@@ -98,6 +110,8 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
     invalid: tuple[InvalidSites, ...] = ()
     """The sites that are already invalid, and stay so."""
     is_published: bool = True
+    losses: tuple[Loss, ...] | None = None
+    """All losses after the change, or null if the coordinator is too old to find them."""
 
 
 class ReadSites(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

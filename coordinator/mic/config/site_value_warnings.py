@@ -11,7 +11,7 @@ import anyio.to_thread
 
 from coordinator.config import expansion, model, published_keys, upward_keys
 from coordinator.mic.keyspace import key_access
-from coordinator.mic.keyspace.sites import effects, evaluation, sections
+from coordinator.mic.keyspace.sites import effects, evaluation, losses, sections
 from coordinator.mic.kv import site_changes
 from coordinator.mic.request import context, installed_versions
 from coordinator.support import long_work
@@ -67,6 +67,13 @@ def _describe(outcome: evaluation.Outcome, *, shows_values: bool) -> Iterator[st
         yield (
             f"the values of {folder} are invalid at {effects.format_sites(one.sites)}, so {result} there until "
             f"`tiercast kv apply --sites` or the labels correct them{causes}"
+        )
+    moved = {site: outcome.audience.sites[site] for one in outcome.groups if not one.problems for site in one.sites}
+    for loss in [one for one in losses.find(outcome.after, moved) if one.sites][:LISTED] if shows_values else ():
+        yield wording.escape_line_breaks(
+            f"at {effects.format_sites(loss.sites)}, the section {loss.section} will replace "
+            f"{upward_keys.format_key(loss.key.encode())} as a whole, and drop "
+            f"{wording.listing(loss.entries, total=loss.count)}; to keep these entries, repeat them in that section"
         )
     changes = collections.defaultdict(list)
     for change in effects.value_changes(outcome):

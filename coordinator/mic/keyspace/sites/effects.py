@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 
 from coordinator import names
 from coordinator.config.key_schemas import checking
-from coordinator.mic.keyspace.sites import evaluation, resolution
+from coordinator.mic.keyspace.sites import evaluation, losses, resolution
 from tiercast.api import kv, site_values
 from tiercast.common import wording
 
@@ -56,6 +56,7 @@ def describe(outcome: evaluation.Outcome) -> site_values.Effect:
         newly_unmatched=tuple(one for one in required if one not in stored or stored[one].optional),
         invalid=invalid_sites(outcome),
         is_published=outcome.audience.is_published,
+        losses=() if outcome.rejections else losses.find(after, outcome.audience.sites),
     )
 
 

@@ -8,7 +8,8 @@ import pytest
 from coordinator.cli.commands.keys.settings import kv_sites_file
 from coordinator.cli.output import findings
 from tests.support import settings_folders as folders
-from tiercast.common import key_tree
+from tiercast import errors
+from tiercast.common import key_tree, limits
 
 
 class Disk(pydantic.BaseModel):
@@ -116,3 +117,34 @@ def test_an_error_names_its_line(texts, line, cause):
     with pytest.raises(findings.InvalidError) as caught:
         convert(*texts)
     assert [(one.line, cause in one.message) for one in caught.value.findings] == [(line, True)]
+
+
+LONG = "x" * 60
+LARGE = {
+    "a.yaml": "".join(f"site:s{number}:\n  banner: {LONG}\n" for number in range(100)),
+    "a.json": "// all\n{"
+    + "".join(f'\t"site:s{number}": {{"banner": "\\ud83d\\ude00{LONG}"}},' for number in range(100)),
+    "a.toml": "".join(f'["site:s{number}"]\nbanner = "{LONG}"\n' for number in range(100)),
+    "dotted.toml": "".join(f'"site:s{number}".banner = [\n"{LONG}"]\n' for number in range(100)),
+}
+FITTING = {
+    "comments": [("a.yaml", f"# {LONG}\n" * 100 + "site:a: {tax: 1}")],
+    "spaces": [("a.json", '{"site:a":' + " " * 6000 + '{"tax": 1}}')],
+    "anchors": [("a.yaml", f"x-all: [{', '.join([LONG] * 100)}]\nsite:a: {{tax: 1}}")],
+    "toml": [("a.toml", f"[x-all]\nlist = {[LONG] * 100}\n['site:a']\ntax = 1\n" + f"# {LONG}\n" * 100)],
+    "replaced": [("a.yaml", f"site:a: {{tax: {LONG * 100}}}"), ("b.yaml", "site:a: {tax: 1}")],
+}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_a_file_far_above_the_limit_is_rejected_before_the_parser_sees_its_broken_end(name, monkeypatch):
+    monkeypatch.setattr(limits, "KV_SECTIONS_BYTES", 1000)
+    with pytest.raises(errors.TooLargeError, match=name):
+        kv_sites_file.read([(name, LARGE[name] + "]]")])
+
+
+@pytest.mark.parametrize("case", FITTING)
+def test_a_large_file_with_small_sections_is_accepted(case, monkeypatch):
+    monkeypatch.setattr(limits, "KV_SECTIONS_BYTES", 1000)
+    found = kv_sites_file.to_sections(kv_sites_file.read(FITTING[case]), folders.PREFIX, SCHEMAS, BASE)
+    assert [(one.selector, one.texts) for one in found.sections] == [("site:a", {"tax": "1"})]

@@ -19,6 +19,8 @@ from coordinator.cli.commands.keys.settings import (
     kv_schema_file,
     kv_schemas,
     kv_sites_file,
+    sections_size,
+    settings_keys,
 )
 from coordinator.cli.output import findings
 from coordinator.config.key_schemas import preparation
@@ -173,6 +175,8 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
     if prune or has_schema or plan.schemas.change:
         kv_changes.check_and_guard(console, plan, usage, stored)
+    if any(one.losses is not None for one in plan.effects):  # unlike an older coordinator, it has found these too
+        plan.notes = [note for note in plan.notes if settings_keys.DROPPED not in note]
     return plan
 
 
@@ -194,9 +198,9 @@ def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[s
     )
     if (size_bytes := len(msgspec.json.encode(sections))) > usage.sections_bytes:
         raise errors.TooLargeError(
-            f"the sections are too large: {size_bytes} bytes (limit {usage.sections_bytes})",
-            hint="give values that many sites share to a label, or split the folder",
+            f"the sections are too large: {size_bytes} bytes (limit {usage.sections_bytes})", hint=sections_size.HINT
         )
+    plan.is_intended = functools.partial(kv_sites_file.is_overridden, sites, folder)
     places = {one.selector: str(one.position) for one in found.sections}
     plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=folder, sections=sections), places)
 

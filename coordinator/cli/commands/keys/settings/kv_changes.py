@@ -7,6 +7,7 @@ If the result depends on the folder's other keys, a guard requires that no other
 import collections
 import dataclasses
 import functools
+import itertools
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
@@ -32,7 +33,7 @@ STRICT_ATTEMPTS: Final = 2  # after these, a busy key in the folder no longer fa
 _PAUSES_S: Final = (0.02, 0.5)  # the first and the longest
 _T = TypeVar("_T")
 _SIGNS: Final = {"create": "+", "update": "~", "delete": "-"}
-_COLOURS: Final = {"+": "32", "~": "33", "-": "31", "@": "36"}
+_COLOURS: Final = {"+": "32", "~": "33", "-": "31", "!": "31", "@": "36"}
 
 
 class Change(NamedTuple):
@@ -82,6 +83,8 @@ class Plan:
     sections: kv_checks.NewSections | None = None
     effects: Sequence[site_values.Effect] = ()
     """What would change at the sites, which only the coordinator's check can tell."""
+    is_intended: Callable[[site_values.Loss], bool] = lambda _loss: False
+    """Tells the losses that need no warning."""
 
     @property
     def section_changes(self) -> list[site_values.SectionChange]:
@@ -213,7 +216,10 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
             plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
     kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
     result = {key: stored.items[key].data for key in kept} | {change.key: change.new for change in plan.changes}
-    plan.effects = kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+    plan.effects = [
+        msgspec.structs.replace(one, losses=one.losses and tuple(itertools.filterfalse(plan.is_intended, one.losses)))
+        for one in kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+    ]
     plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect))
     if usage.guarded_keys and plan.schemas.is_supported:
         matcher = match_server_keys(usage)
@@ -467,6 +473,7 @@ def _format_effect(effect: site_values.Effect, plan: Plan) -> Iterator[str]:
     for change in effect.changes:
         old, new = (None if text is None else text.encode() for text in (change.old, change.new))
         yield from _format_values(change.key.encode(), old, new, f" {site_text.format_place(change)}", plan)
+    yield from (f"! {text_rendering.escape_invisible(line)}" for line in site_text.describe_losses(effect))
 
 
 def _schema_action(old: str | None, new: str | None) -> str:

@@ -8,10 +8,10 @@ import types
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from coordinator.cli.commands.keys.settings import kv_file, settings_formats, settings_keys
+from coordinator.cli.commands.keys.settings import kv_file, sections_size, settings_formats, settings_keys
 from coordinator.cli.output import findings as findings_output
 from coordinator.config.reading import document_stream, positions
-from tiercast.api import findings, kv
+from tiercast.api import findings, kv, site_values
 from tiercast.common import key_tree, limits
 
 _SELECTOR: Final = re.compile(r"site:[^\s,]+|label:[^\s,=]+=[^,\n]*")
@@ -35,8 +35,9 @@ class Sections(NamedTuple):
 
 def read(files: Sequence[tuple[str, str]]) -> kv_file.Layers:
     """Return the sections of files, each given as its name and its text. The sections of a selector that several
-    files have are merged like layers, in the place of the last one. Raises `InvalidError`.
+    files have are merged like layers, in the place of the last one. Raises `InvalidError` and `TooLargeError`.
     """
+    sections_size.check(files)
     sections, errors = dict[str, settings_keys.Node](), list[findings.Finding]()
     warnings: list[str] = []
     for file, text in files:
@@ -123,6 +124,13 @@ def to_sections(
         errors += conversion.errors
     kv_file.raise_for(errors[: limits.FINDINGS], layers, index)
     return result
+
+
+def is_overridden(layers: kv_file.Layers, folder: str, loss: site_values.Loss) -> bool:
+    """Return whether tags within the value of a key explain a loss. The coordinator does not see those tags."""
+    section = layers.root.value.get(loss.section)
+    tagged = tuple(f"{name}/" for name in section.find_overrides(folder.removesuffix("/"))) if section else ()
+    return loss.count == sum(f"{loss.key}/{entry}".startswith(tagged) for entry in loss.entries)
 
 
 def format_file(

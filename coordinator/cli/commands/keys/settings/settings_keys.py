@@ -57,10 +57,8 @@ _OTHER_ALTERNATIVE: Final = (
     "a program ignores these settings, because they belong to another alternative of their union: {}; "
     "remove them, or replace the whole mapping of an earlier file with !override"
 )
-_DROPPED: Final = (
-    "these mappings lose names that the base has, because each is one key, which a section replaces as a whole: {}; "
-    "repeat the other names, or write !override"
-)
+DROPPED: Final = "these mappings lose names that the base has, because each is one key"
+_DROPPED: Final = DROPPED + ", which a section replaces as a whole: {}; repeat the other names, or write !override"
 
 
 class Node(NamedTuple):
@@ -93,6 +91,14 @@ class Node(NamedTuple):
             return node
         kept = {name: one.without_tags() for name, one in self.value.items() if one.mark.tag != positions.RESET}
         return node._replace(value=kept)
+
+    def find_overrides(self, name: str) -> Iterator[str]:
+        """Yield the names at and below this one that have `!override`."""
+        if self.mark.tag == positions.OVERRIDE:
+            yield name
+        elif isinstance(self.value, dict):
+            for own, below in self.value.items():
+                yield from below.find_overrides(f"{name}/{own}")
 
     def find_resets(self) -> Iterator["Node"]:
         if self.mark.tag == positions.RESET:

@@ -7,19 +7,32 @@ from tiercast.api import site_values
 from tiercast.common import key_names, wording
 
 NAMED: Final = 5  # sites that a line of a difference names
+LOSSES: Final = 20  # mappings in one message, and entries of each
 
 
 def format_folder(prefix: str) -> str:
     return wording.escape_line_breaks(prefix.removeprefix(key_names.ROOT))
 
 
-def format_place(change: site_values.ValueChange) -> str:
+def format_place(change: site_values.ValueChange | site_values.Loss) -> str:
     """Return where a value changes, as in `at 31 sites (label:country=fr)`."""
     text = (
         f"at {wording.count(len(change.sites), 'site') if change.sites else 'no site yet'} ({change.section or 'base'})"
     )
     is_named = 0 < len(change.sites) <= NAMED and not change.section.startswith("site:")
     return wording.escape_line_breaks(f"{text}: {', '.join(change.sites)}" if is_named else text)
+
+
+def describe_losses(effect: site_values.Effect) -> list[str]:
+    """Return a line for each of the first mappings that lose entries. Those of changed sections come first."""
+    changed = {one.selector for one in effect.sections}
+    found = sorted(effect.losses or (), key=lambda one: one.section not in changed)
+    lines = [
+        f"{format_folder(one.key)} loses {wording.listing(one.entries, LOSSES, total=one.count)} {format_place(one)}"
+        for one in found[:LOSSES]
+    ]
+    rest = [f"{wording.count(len(found) - LOSSES, 'more mapping')} with lost entries"] * (len(found) > LOSSES)
+    return [*map(wording.escape_line_breaks, lines), *rest]
 
 
 def describe_invalid(prefix: str, groups: Iterable[site_values.InvalidSites]) -> Iterator[str]:
@@ -36,6 +49,11 @@ def describe_effect(effect: site_values.Effect) -> Iterator[str]:
     """Yield the warnings and notes of a dry run."""
     folder = format_folder(effect.prefix)
     yield from (f"warning: {text}" for text in describe_invalid(effect.prefix, effect.invalid))
+    if lines := describe_losses(effect):
+        yield (
+            f"warning: a section replaces these mappings as a whole: {'; '.join(lines)}; to keep the entries, repeat "
+            "them in the section, and to drop them without this warning, give the mapping the tag !override"
+        )
     if effect.unmatched:
         listed = wording.escape_line_breaks(wording.listing(effect.unmatched))
         yield f"warning: these sections of {folder} match no site: {listed}; remove them, or add `$optional: true`"
