@@ -3,6 +3,7 @@
 import json
 import time
 
+from tests.drill import chain as chains
 from tests.drill import changes
 from tests.drill.steps import step
 
@@ -38,3 +39,26 @@ def generate_secret(chain):
     generated = chain.run("secret", "list", f"{name}/", "-o", "name").stdout.split()
     if done.returncode == 0 and len(generated) != len(chain.branches):
         chain.record.violations.append(f"P7: the apply has generated only the secrets {generated}")
+
+
+PROGRAM = 'printf %s "$SAFE_PASSWORD" > "$0"; exec sleep infinity'
+
+
+def _if_programs_are_awaited(chain):
+    return [()] if chain.offers("secret put", "programs]") and all(map(chain.is_calm, chain.branches)) else []
+
+
+@step(_if_programs_are_awaited)
+def rotate_and_await_program(chain):
+    """When `secret rotate --wait` succeeds, a program at the head office already runs with the new password."""
+    file = chain.root / f"password-{time.monotonic_ns()}"
+    chain.must("secret", "put", "safe/password", "--generate")
+    program = chain.begin("kv", "exec", "safe/", "--secrets", "safe/", "--restart", "--", "sh", "-c", PROGRAM, file)
+    try:
+        chains.until(lambda: "current" in chain.run("secret", "status", "safe/").stdout and file.exists(), 60)
+        done = chain.run("secret", "rotate", "safe/*", "--wait", "--timeout", "120s")
+        if done.returncode or file.read_text(encoding="utf-8") != chain.must("secret", "get", "safe/password"):
+            chain.record.violations.append(f"keys: `--wait` has ended without the new password: {done.stderr}")
+    finally:
+        program.terminate()
+        program.wait()

@@ -31,6 +31,16 @@ class ProgramUse(msgspec.Struct, frozen=True):
     host_count: int
 
 
+class Unconfirmed(msgspec.Struct, frozen=True):
+    """A process that uses a secret, and does not work with the current secrets of its folder."""
+
+    name: str
+    program: str
+    host: str
+    state: str
+    """`waiting`, `rejected` or `callback_failed`, as in the list of a folder's readers."""
+
+
 class Programs(msgspec.Struct, frozen=True):
     """The running programs that have reported their secrets. The response to a change describes them before that
     change. A coordinator before 0.11.0 lists none.
@@ -41,6 +51,8 @@ class Programs(msgspec.Struct, frozen=True):
     """The number of further uses."""
     collecting_s: float = 0.0
     """After a failover, the time until every running program must have reported."""
+    unconfirmed: tuple[Unconfirmed, ...] = ()
+    """Only the status lists these, at most 1,000 of them, with the failures first."""
 
 
 class Put(_Change, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
+from tiercast.api import readers
 from tiercast.connection.portable import runtimes
 from tiercast.settings import cache_file, live, models, reports, sources
 
@@ -128,6 +129,8 @@ class DeferredSettings(live.Settings[_M]):
                 self._rejected = None
             confirmed = self._confirmed
             status = self._status_of(confirmed.snapshot) if confirmed else reports.Status(reason=self._failure)
+            if not confirmed and (prefix := new.snapshot.secrets.prefix):  # a wait for a secret must outlast a restart
+                status = status._replace(secrets=readers.SecretsInUse(prefix=prefix, state=""))
             if self._rejected is not None:
                 status = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
             elif self._confirmed is not new:

@@ -16,7 +16,7 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator.cli import completion, exits, options, password_prompt, session, sources
+from coordinator.cli import completion, exits, options, password_prompt, rollout_wait, secret_wait, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.output import printing
 from coordinator.host import command_group
@@ -29,9 +29,29 @@ SECRETS = "/api/admin/v1/secrets"
 GENERATED_CHARACTERS = limits.SECRET_GENERATED_CHARACTERS
 NAMED_PROGRAMS = 10
 _FOLLOWING = "a running program reads a new value within 30 seconds after the value has become current"
+_NOT_AWAITED = f"{_FOLLOWING}; only --wait without a value waits for these programs"
+_PROGRAMS = "programs"
 _REMOVAL = "without the secret, a program may fail to start, or start with a default value"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f]")
 _PREFIX = click.argument("prefix", default="", shell_complete=completion.secrets)
+_change_options = options.combine(
+    click.option(
+        "--wait",
+        "level",
+        type=click.Choice((*map(str, rollout_wait.Level), _PROGRAMS)),
+        default="reachable",
+        show_default=True,
+        is_flag=False,
+        flag_value=_PROGRAMS,
+        help="Choose which servers must be ready before the command exits. With `programs` or without a value, wait "
+        "for the reachable servers, and for the programs that read the secret as a setting.",
+    ),
+    options.timeout,
+    options.message,
+    options.yes,
+    options.dry_run,
+    options.system,
+)
 
 
 @click.group(cls=command_group.Group)
@@ -46,7 +66,7 @@ def secret() -> None:
 @secret.command(
     epilog=options.examples(
         "tiercast secret put db/b001",
-        "tiercast secret put db/b001 --generate",
+        "tiercast secret put db/b001 --generate --wait",
         "tiercast secret put tls/key --from-file shop.key --stages 1,10%,rest",
     )
 )
@@ -55,7 +75,7 @@ def secret() -> None:
 @click.option("--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte.")
 @click.option("--generate", is_flag=True, help=f"Generate a value of {GENERATED_CHARACTERS} random letters and digits.")
 @rollout_options.given
-@options.change
+@_change_options
 @printing.output_option("table", "json", "yaml")
 def put(
     name: str,
@@ -82,7 +102,8 @@ def put(
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
     rollout = rollout_options.pop_request_fields(option_values)
-    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
+    choice, awaits_programs = _read_choice(option_values)
+    consequence = _FOLLOWING if awaits_programs or choice.dry_run else _NOT_AWAITED
     client = console.client()
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
@@ -93,9 +114,12 @@ def put(
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
     is_used = stored.applied or (stored.programs and stored.programs.uses)
     console.message(f"{name} {verb} version {stored.version}" + ("" if is_used else "; no role uses it yet"))
-    if not stored.unchanged:
-        _name_programs(console, stored.programs, _FOLLOWING)
-    return _wait_for_rollout(console, sender, answer, stored.applied, choice)
+    if not stored.unchanged or (stored.programs and any(use.state != "current" for use in stored.programs.uses)):
+        _name_programs(console, stored.programs, consequence)
+    deadline = console.clock.monotonic() + choice.timeout
+    if (code := _wait_for_rollout(console, sender, answer, stored.applied, choice)) or not awaits_programs:
+        return code
+    return secret_wait.await_programs(console, {name: stored.version}, stored.programs, deadline)
 
 
 @secret.command(
@@ -106,7 +130,7 @@ def put(
 )
 @click.argument("patterns", nargs=-1, required=True, metavar="PATTERN...", shell_complete=completion.secrets)
 @rollout_options.given
-@options.change
+@_change_options
 @printing.output_option("table", "json", "yaml")
 def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN401 as in `put`
     """Give each matching secret a new random password, and roll all of them out as one revision.
@@ -115,13 +139,14 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     confirmation.
     """
     console, rollout = session.current(), rollout_options.pop_request_fields(option_values)
-    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
+    choice, awaits_programs = _read_choice(option_values)
+    consequence = _FOLLOWING if awaits_programs or choice.dry_run else _NOT_AWAITED
     request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
         predicted = None if preview.applied is None else preview.applied.forecast
         _print_forecast(console, predicted)
-        _name_programs(console, preview.programs, _FOLLOWING)
+        _name_programs(console, preview.programs, consequence)
         if not review.confirm_action(console, f"rotate {_format_names(preview.secrets)}", predicted):
             return exits.Exit.OK
     sender = change.ChangeSubmitter(console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE)
@@ -132,8 +157,21 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
     if not is_reviewed:
-        _name_programs(console, rotated.programs, _FOLLOWING)
-    return _wait_for_rollout(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
+        _name_programs(console, rotated.programs, consequence)
+    deadline = console.clock.monotonic() + choice.timeout
+    code = _wait_for_rollout(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
+    if code or not awaits_programs:
+        return code
+    versions = {row.name: row.version for row in rotated.secrets}
+    return secret_wait.await_programs(console, versions, rotated.programs, deadline)
+
+
+def _read_choice(option_values: dict[str, Any]) -> tuple[review.ChangeOptions, bool]:
+    """Return the options for the servers, and whether the command then waits for programs."""
+    values = {**option_values, "if_revision": None, "allow_removals": None}
+    if wants_programs := values["level"] == _PROGRAMS:
+        values["level"] = rollout_wait.Level.REACHABLE
+    return msgspec.convert(values, review.ChangeOptions), wants_programs and not values["dry_run"]
 
 
 def _name_programs(console: session.Session, programs: secrets.Programs | None, consequence: str) -> None:
@@ -142,17 +180,12 @@ def _name_programs(console: session.Session, programs: secrets.Programs | None, 
         return
     for use in programs.uses[:NAMED_PROGRAMS]:
         verb = "may use" if use.state == "unknown" else "uses"
-        console.message(f"the program {_describe_program(use)} {verb} {use.name}")
+        console.message(f"the program {secret_wait.describe_use(use)} {verb} {use.name}")
     if rest := len(programs.uses[NAMED_PROGRAMS:]) + programs.omitted:
         console.message(f"`tiercast secret status` lists {wording.count(rest, 'further use')} by programs")
     if programs.uses:
         console.message(consequence)
     _warn_of_missing_programs(console, programs)
-
-
-def _describe_program(use: secrets.ProgramUse) -> str:
-    processes = f" ({use.processes} processes)" if use.processes > use.host_count else ""
-    return wording.escape_line_breaks(f"{use.program} on {wording.listing(use.hosts, total=use.host_count)}{processes}")
 
 
 def _warn_of_missing_programs(console: session.Session, programs: secrets.Programs) -> None:
@@ -331,7 +364,9 @@ def status(prefix: str, form: str) -> int:
     elif uses:
         console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _group_uses(uses)))
     if programs.uses:
-        listed = [(use.name, str(use.version or "-"), use.state, _describe_program(use)) for use in programs.uses]
+        listed = [
+            (use.name, str(use.version or "-"), use.state, secret_wait.describe_use(use)) for use in programs.uses
+        ]
         console.say_coloured([""] * bool(uses) + printing.table(("NAME", "VERSION", "STATE", "PROGRAM"), listed))
     if programs.omitted:
         console.message(f"the list omits {wording.count(programs.omitted, 'use')} by programs; give a longer PREFIX")

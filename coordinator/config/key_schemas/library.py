@@ -73,6 +73,8 @@ _EXPECTED: Final = {
     "falseSchema": "no value here",
     "not": "a value that does not match {}",
 }
+MISSING = _EXPECTED["required"].format('"')
+"""How `describe` begins to demand any required field."""
 
 
 def _satisfies(parse: Callable[[str], object], text: str) -> bool:
@@ -117,6 +119,11 @@ def describe(error: "ValidationError") -> tuple[findings.Path, str]:
     expected = " or ".join(dict.fromkeys(map(_expected, causes)))
     rule = causes[0].kind.name if causes[0].kind.name != "falseSchema" else "false"
     return tuple(causes[0].instance_path), f"expected {wording.shorten(expected, 400)} (rule `{rule}`)"
+
+
+def describe_missing(name: str) -> str:
+    """Return the words with which `describe` demands a required field."""
+    return _EXPECTED["required"].format(_json(name))
 
 
 def _causes(error: "ValidationError") -> list["ValidationError"]:

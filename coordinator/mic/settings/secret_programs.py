@@ -1,7 +1,8 @@
 """Lists the programs that use secrets through their settings, from the reports that this coordinator has received."""
 
 import collections
-from collections.abc import Callable
+import heapq
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 import anyio.lowlevel
@@ -9,7 +10,9 @@ import msgspec
 
 from coordinator.mic.request import context
 from coordinator.mic.secrets import access, records, revisions, usage
-from coordinator.mic.settings import readers
+from coordinator.mic.settings import readers, secret_reports
+from coordinator.propagation.keys import reader_table
+from tiercast.api import readers as states
 from tiercast.api import secrets
 
 LISTED = 1000  # rows in one response
@@ -26,8 +29,48 @@ class _Use(NamedTuple):
 
 async def status(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query) -> secrets.Status:
     """Return which roles and programs use which version of each secret."""
-    programs = await find(ctx, lambda name: name.startswith(arguments.prefix) and access.may_see(caller, name))
+
+    def is_wanted(name: str) -> bool:
+        return name.startswith(arguments.prefix) and access.may_see(caller, name)
+
+    unconfirmed = await _find_unconfirmed(ctx, arguments.prefix, is_wanted)
+    programs = msgspec.structs.replace(await find(ctx, is_wanted), unconfirmed=unconfirmed)
     return msgspec.structs.replace(await usage.status(ctx, caller, arguments), programs=programs)
+
+
+async def _find_unconfirmed(
+    ctx: context.RequestContext, prefix: str, is_wanted: Callable[[str], bool]
+) -> tuple[secrets.Unconfirmed, ...]:
+    """Compare digests, because a secret that was removed and set again can have its earlier version number."""
+    now, digests, found = ctx.clock.monotonic(), dict[str, str](), set[secrets.Unconfirmed]()
+    reports = [
+        (entry, used)
+        for entries in ctx.component(readers.Reports).table.by_folder.values()
+        for entry in entries.values()
+        if (used := entry.secrets) and reader_table.overlap(used.prefix, prefix)
+        if now < min(entry.silent_at, entry.proven_at)
+    ]
+    await secret_reports.refresh_states(ctx, (entry for entry, _ in reports), digests)
+    stored, pins = await records.load(ctx, prefix) if reports else {}, revisions.active_pins(ctx)
+    current = {name: pins[name].version if name in pins else one.current for name, one in stored.items()}
+    for entry, used in reports:
+        ack, is_old = entry.ack, digests[used.prefix] != used.state
+        if (is_old and ack.closed) or not (is_old or ack.rejected or ack.callback_error):
+            continue
+        for name, version in _list_versions(used.prefix, used.versions, current).items():
+            is_rejected = ack.rejected and version != current.get(name)
+            if is_wanted(name) and (is_old or is_rejected or ack.callback_error):
+                state = states.WAITING if is_old else states.REJECTED if is_rejected else states.CALLBACK_FAILED
+                found.add(secrets.Unconfirmed(name, ack.program, ack.host, state))
+        await anyio.lowlevel.checkpoint()
+    return tuple(heapq.nsmallest(LISTED, found, key=lambda one: (states.STATES.index(one.state), one.name, one.host)))
+
+
+def _list_versions(prefix: str, versions: dict[str, int] | None, stored: Iterable[str]) -> dict[str, int]:
+    """A program that reports no versions may use any secret of its folder, which then has the version 0."""
+    if versions is None:
+        return {name: 0 for name in stored if name.startswith(prefix)}
+    return {prefix + name: number for name, number in versions.items()}
 
 
 async def find(ctx: context.RequestContext, is_wanted: Callable[[str], bool]) -> secrets.Programs:
@@ -48,10 +91,7 @@ async def find(ctx: context.RequestContext, is_wanted: Callable[[str], bool]) ->
             alike[_Use(ack.program, used.prefix, versions)].add((ack.host, ack.pid))
     processes = collections.defaultdict[tuple[str, int, str], set[_Process]](set)
     for use, found in alike.items():
-        if use.versions is None:
-            numbers = {name: 0 for name in stored if name.startswith(use.prefix)}
-        else:
-            numbers = {use.prefix + name: number for name, number in use.versions}
+        numbers = _list_versions(use.prefix, None if use.versions is None else dict(use.versions), stored)
         for name in filter(is_wanted, numbers):
             processes[name, numbers[name], use.program] |= found
         await anyio.lowlevel.checkpoint()

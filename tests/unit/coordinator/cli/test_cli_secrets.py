@@ -125,3 +125,51 @@ def test_the_status_and_the_question_before_a_removal_name_the_programs(cli):
 def test_an_empty_list_does_not_deny_the_secrets_that_a_token_may_not_see(cli):
     cli.system.answers[base.Verb.SECRETS] = secrets.Listing(secrets=())
     assert "that you may list" in cli.run("secret", "list").stderr
+
+
+STATUS = base.Verb.SECRET_STATUS
+
+
+def programs(version, state, **fields):
+    return secrets.Programs((secrets.ProgramUse("db/b001", "shop", version, 2, state, 1, ("web1",), 1),), **fields)
+
+
+def wait_through(cli, lists, *words):
+    """Run a change whose polls get these lists, the last of them repeatedly. Return the result and the unused lists."""
+    left = [secrets.Status((), one) for one in lists]
+    cli.system.answers[PUT] = secrets.Stored("db/b001", 2, False, None, 1, programs(1, "current"))
+    rotated = secrets.Rotated((secrets.NewVersion("db/b001", 2, False),), None, programs(1, "current"))
+    cli.system.answers[base.Verb.SECRET_ROTATE] = rotated
+    cli.system.answers[STATUS] = left
+    return cli.run("secret", *(words or ("put", "db/b001", "--generate", "--wait", "--timeout", "5s"))), left
+
+
+@pytest.mark.parametrize("words", [("put", "db/b001", "--wait", "--generate"), ("rotate", "db/*", "--yes", "--wait")])
+def test_a_bare_wait_lasts_through_a_stage_a_restart_and_a_failover(cli, words):
+    lists = [programs(1, "current"), programs(1, "outdated"), programs(0, "unknown"), secrets.Programs(collecting_s=9)]
+    done, left = wait_through(cli, [*lists, programs(2, "current")], *words)
+    assert (done.exit, len(left), "confirmed by shop on web1" in done.stderr) == (0, 1, True)
+
+
+@pytest.mark.parametrize(("state", "code"), [("waiting", 6), ("rejected", 5), ("callback_failed", 5)])
+def test_a_wait_fails_with_the_name_of_a_process_that_has_not_confirmed(cli, state, code):
+    unconfirmed = (secrets.Unconfirmed("db/b001", "shop", "web2", state),)
+    done, _ = wait_through(cli, [programs(2, "current", unconfirmed=unconfirmed)])
+    assert (done.exit, "shop on web2" in done.stderr) == (code, True)
+
+
+def test_a_wait_names_the_programs_that_it_cannot_await(cli):
+    old = secrets.ProgramUse("db/b001", "report", 0, 2, "unknown", 1, ("web3",), 1)
+    done, _ = wait_through(cli, [secrets.Programs((old,))])
+    assert (done.exit, "versions: report on web3" in done.stderr, "secret: shop" in done.stderr) == (0, True, True)
+
+
+@pytest.mark.parametrize("options", [("--wait", "all"), ("--wait=none",), (), ("--wait", "--dry-run")])
+def test_a_wait_with_a_value_and_a_dry_run_await_no_program(cli, options):
+    done, left = wait_through(cli, [programs(1, "outdated")] * 2, "put", *options, "db/b001", "--generate")
+    assert (done.exit, len(left), "shop on web1" in done.stderr) == (0, 2, True)
+
+
+def test_a_wait_does_not_succeed_with_a_coordinator_that_lists_no_programs(cli):
+    cli.system.answers[PUT] = secrets.Stored("db/b001", 2, False)
+    assert cli.run("secret", "put", "db/b001", "--generate", "--wait").exit == exits.Exit.TIMED_OUT

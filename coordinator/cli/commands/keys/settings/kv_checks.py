@@ -1,5 +1,6 @@
 """Has the coordinator check values against their schemas before a command asks for confirmation or writes anything."""
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -8,11 +9,11 @@ import msgspec
 from coordinator.cli import session
 from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.commands.keys.settings import kv_schemas
-from coordinator.config.key_schemas import checking, discriminators
+from coordinator.config.key_schemas import checking, discriminators, library
 from tiercast import errors
-from tiercast.api import kv, site_values
+from tiercast.api import base, kv, secrets, site_values
 from tiercast.common import wording
-from tiercast.connection import key_requests
+from tiercast.connection import api_client, key_requests
 
 NAMED: Final = 50  # problems in one error
 
@@ -65,9 +66,33 @@ def check_folder(
             problems += checked.problems
             effects += [checked.sites] if checked.sites else []
     _check_selectors(effects, sections.places if sections else {})
-    _raise_for(problems)
+    _raise_for(problems, _advise_on_passwords(console, problems))
     _check_tags(console, schemas, prefix, {key: data for key, data in values.items() if data is not None})
     return effects
+
+
+def _advise_on_passwords(console: session.Session, problems: Sequence[kv.SchemaProblem]) -> str:
+    """Return a hint if a missing field may be a secret, whose value must not be added to the file."""
+    if not (missing := [one for one in problems if library.MISSING in one.message]):
+        return ""
+    subject = "if a missing field is a password"
+    with contextlib.suppress(errors.TiercastError):
+        client = console.client()
+        listed = client.call(api_client.Ask(path=f"{api_client.ADMIN}/secrets")).as_(secrets.Listing).secrets
+        if names := [row.name for row in listed if any(_would_fill(row.name, one) for one in missing)]:
+            subject = f"if a missing field gets its value from a secret ({wording.listing(names)})"
+        elif not client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).scopes:
+            return ""  # no secret is hidden from this token
+    return (
+        f"{subject}, keep it out of the keys: give the field `writeOnly: true` in the schema, or the type "
+        "`pydantic.SecretStr` in the model; otherwise, "
+    )
+
+
+def _would_fill(secret: str, problem: kv.SchemaProblem) -> bool:
+    """The folder of secrets can have any name, and the missing field can be the mapping that contains the password."""
+    fields = secret.rpartition("/")[2], secret.removeprefix(problem.key).partition("/")[0]
+    return any(library.describe_missing(name) in problem.message for name in fields)
 
 
 def _check_selectors(effects: Sequence[site_values.Effect], places: Mapping[str, str]) -> None:
@@ -117,12 +142,12 @@ def _request(console: session.Session, folder: bytes, values: Mapping[bytes, byt
     return kv_requests.post(console, "check", request).as_(kv.Checked)
 
 
-def _raise_for(problems: Sequence[kv.SchemaProblem]) -> None:
+def _raise_for(problems: Sequence[kv.SchemaProblem], advice: str = "") -> None:
     if problems:
         lines = (wording.escape_line_breaks(f"{one.key}: {one.message}") for one in dict.fromkeys(problems))
         listed = wording.listing(lines, NAMED, separator="\n  ")
         raise SchemaError(
             f"nothing was written, because the keys would break their schema:\n  {listed}",
-            hint="correct the keys, or change the schema: with `tiercast kv apply --schema` if the folder owns it, and "
-            "otherwise under `keys.schemas` in the document",
+            hint=f"{advice}correct the keys, or change the schema: with `tiercast kv apply --schema` if the folder "
+            "owns it, and otherwise under `keys.schemas` in the document",
         )
