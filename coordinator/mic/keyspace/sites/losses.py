@@ -26,6 +26,8 @@ _Folder = dict[str, Any]
 def find(content: evaluation.Content, sites: sections.Sites) -> tuple[site_values.Loss, ...]:
     """Call it in a thread."""
     own, base = content.sections, content.base
+    if not own:
+        return ()
     merger, comparison = sections.Merger(own, base), _Comparison(content)
     found: dict[tuple[str, _Path, tuple[str, ...], int], list[names.SiteName]] = collections.defaultdict(list)
     for earlier, following in _steps(content, sites).items():

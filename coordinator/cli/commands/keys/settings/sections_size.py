@@ -34,7 +34,9 @@ def check(files: Sequence[tuple[str, str]]) -> None:
                 left_bytes -= size_bytes
             if left_bytes < 0:
                 raise errors.TooLargeError(
-                    f"the sections in {file} are too large (limit {limits.KV_SECTIONS_BYTES} bytes)", hint=HINT
+                    f"the sections in {file} are too large: over {_MARGIN * limits.KV_SECTIONS_BYTES} bytes (limit "
+                    f"{limits.KV_SECTIONS_BYTES})",
+                    hint=HINT,
                 )
         if _MERGE_KEY in selectors:  # it can stand for any selector
             return
