@@ -57,6 +57,8 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
     verdict = high_water_mark.evaluate_store(
         None if stored_state is None else stored_state.content, memory.mark, memory.ledger, first
     )
+    if isinstance(store, port.External) and (loss := await store.find_loss()):
+        verdict = high_water_mark.Recover(loss)
     if isinstance(verdict, high_water_mark.Recover):
         return _open_read_only(means, store, memory, stored_state, verdict.reason)
     leader = await leadership.Leadership.acquire(

@@ -284,6 +284,17 @@ class External(Protocol):
         """Return the Raft term of the store's newest response."""
         ...
 
+    @property
+    def must_reopen(self) -> bool:
+        """Return whether every call fails from now on, because the store's data was restored or replaced."""
+        ...
+
+    async def find_loss(self) -> str:
+        """Return why the store is known to have lost acknowledged writes, or an empty string. The evidence and the
+        result outlast a restart. Errors of the store are passed on to the caller.
+        """
+        ...
+
     def advance_watches(self) -> None:
         """Make the leader's watches soon reach the store's current revision, which other applications raise too.
         The next call of `Lineage.lost` does that with a write, so it also checks the store itself.

@@ -47,6 +47,7 @@ from nodeagent.servershell import (
     listeners,
     own_report,
     probation,
+    saved_heartbeats,
     upgrader,
 )
 from nodeagent.servershell.checks import port_check, prepared_checks, rehearsal, restart_check
@@ -181,7 +182,7 @@ class ServerShell:
         self._probation = probation.Probation(place.layout.root, place.identity.server_id)
         boot = self._cache.increment_boot_counter()
         self.machine = core.Shell(self._subscriber_identity(), content, bodies, boot, place.joined, floor)
-        self._restore_running_revision()
+        self._restore_saved_state()
         self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
         self._timed = timed.TimedAgent(self.machine)
         self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
@@ -260,13 +261,20 @@ class ServerShell:
         identity, kind = self._env.identity, messages.ChildKind.SHELL
         return subscriber.Me(identity.cluster, kind, "", identity.server_id, lambda: self._probation.claim)
 
-    def _restore_running_revision(self) -> None:
-        """Tell the state machine which revision ran before the agent started, and since when it is unconfirmed."""
+    def _restore_saved_state(self) -> None:
+        """Tell the state machine which revision ran before the agent started, since when that revision is unconfirmed,
+        and which positions of the store the server has seen.
+        """
         if (began := self._cache.unconfirmed_accepted_at()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
         if (running_record := self._cache.running_revision()) is not None:
             self.machine.revisions.restore(running_record, self._cache.body)
         self.machine.revisions.mark_restore_complete()
+        self._heartbeats = saved_heartbeats.SavedHeartbeats(
+            disk.DirectoryDisk(self._layout.ledger),
+            self.machine.subscriber.freshness.seen,
+            self.machine.verifier.keyring,
+        )
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Run the server agent until a stop request has stopped all worker processes, or until the task is
@@ -305,6 +313,7 @@ class ServerShell:
                 tasks.start_soon(self._upgrade)
                 tasks.start_soon(idle.run)
                 tasks.start_soon(self._maintain_persistent_clock)
+                tasks.start_soon(self._heartbeats.run)
                 if self._env.forks is not None:
                     tasks.start_soon(self._env.forks.close_when_idle)
                 ready()
@@ -322,6 +331,7 @@ class ServerShell:
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
         await self._writes.close()
+        await self._heartbeats.save()
         await anyio.to_thread.run_sync(node_folder.create_downgrade_links, self._layout.nodes, self._layout.state)
 
     async def _maintain_persistent_clock(self) -> None:

@@ -75,7 +75,7 @@ from coordinator.runtime.cluster import decision, exchange, member_list
 from coordinator.runtime.server_commands import key_backup
 from coordinator.runtime.store import control_socket, copies, engine, handover, receive
 from coordinator.store import commands, image, port
-from coordinator.store.backends.etcd import history_marks
+from coordinator.store.backends.etcd import history_marks, restores
 from coordinator.store.backends.etcd import keys as etcd_keys
 from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
@@ -343,6 +343,8 @@ _JSON: dict[str, Any] = {
     "store.json": engine.EtcdSettingsFile,
     "etcd guard": etcd_keys.Guard,
     "etcd mark": history_marks.WriteCounter,
+    "evidence of an etcd restore": restores.Evidence,
+    "saved heartbeats": tuple[bytes, ...],
     "saved plan": plan_file.SavedPlan,
     "line of exported keys": kv_copy.Line,
     "contexts": contexts.Contexts,

@@ -114,6 +114,31 @@ class Cluster:
         for name in self.names:
             self.start(name)
 
+    def save_snapshot(self, file: pathlib.Path) -> None:
+        """Back up the cluster with etcdctl, in the calling thread's network."""
+        words = ["--endpoints", self.endpoint(self.names[0]), "--command-timeout", f"{ANSWER_S}s"]
+        if self.ca_pem:
+            (self.directory / "ca.pem").write_text(self.ca_pem, encoding="utf-8")
+            words += ["--cacert", str(self.directory / "ca.pem")]
+        if self.guarded:
+            words += ["--user", f"root:{ROOT_PASSWORD}"]
+        _etcdctl(*words, "snapshot", "save", str(file))
+
+    def restore_snapshot(self, file: pathlib.Path, token: str = "etcd-cluster") -> None:
+        """Restart all members from a backup. Another `token` gives the cluster a new id."""
+        self.kill()
+        peers = {one: f"http://{self.hosts[one]}:{port}" for one, port in self.peer_ports.items()}
+        for name in self.names:
+            shutil.rmtree(self.data(name))
+            _etcdctl(
+                "snapshot", "restore", str(file), "--name", name, "--data-dir", str(self.data(name)),
+                "--initial-cluster", ",".join(f"{one}={url}" for one, url in peers.items()),
+                "--initial-advertise-peer-urls", peers[name], "--initial-cluster-token", token,
+            )  # fmt: skip
+        for name in self.names:
+            self.start(name)
+        self.ready()
+
     def freeze(self, *frozen: str) -> None:
         """Stop them; none answers any more when this returns."""
         conditions.stopped(self.processes[name].pid for name in frozen)
@@ -215,6 +240,10 @@ class Cluster:
             return []
         place = self.directory
         return ["--cert-file", str(place / "cert.pem"), "--key-file", str(place / "key.pem")]
+
+
+def _etcdctl(*words: str) -> None:
+    subprocess.run(["env", "ETCDCTL_API=3", "etcdctl", *words], check=True, capture_output=True)
 
 
 @contextlib.contextmanager

@@ -104,8 +104,11 @@ class ResponseCache:
         """Stop serving cached responses to a caller whom the coordinator has rejected with the error `code`.
 
         An authentication error blocks all of the caller's cached responses. A permission error blocks only the
-        responses for the operation `verb`. Other errors have no effect.
+        responses for the operation `verb`. A store that needs recovery outdates the responses of all callers.
         """
+        if code == errors.NeedsRecoveryError.code:
+            self._answers.clear()
+            self._bytes = 0
         if code not in REFUSALS:
             return
         caller = _token_hash(token)

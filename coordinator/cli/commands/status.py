@@ -98,7 +98,7 @@ def status(  # noqa: PLR0913 one argument for each option
     _print_status(console, answer, view, (form, details), application)
     if view.rollout and not answer.as_of:
         print_versions(console, client, application, form, site)
-    if exit_code and answer.as_of:
+    if exit_code and (answer.as_of or view.coordinator == "needs recovery"):
         return exits.Exit.NO_COORDINATOR
     return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
 

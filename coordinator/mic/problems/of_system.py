@@ -129,7 +129,7 @@ def _quota_problems(space: transactions.Keyspace) -> Iterator[tuple[str, str, st
 def _of_store(ctx: context.RequestContext, store: port.StoreStatus | None) -> Iterator[tuple[str, str, str, str, str]]:
     status = "tiercast store status"
     if ctx.recovery:
-        yield "recovery", problems.CRITICAL, "the store needs recovery", ctx.recovery, status
+        yield "recovery", problems.CRITICAL, "the store needs recovery", ctx.recovery, "tiercast store recover"
     if former := sorted(ctx.component(finish.FormerMembers)):
         cause = f"{wording.listing(former)} cannot delete it while offline, so a lost machine must be revoked"
         yield (

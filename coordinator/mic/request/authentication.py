@@ -64,10 +64,16 @@ class Authenticator:
         ctx, wall = self._ctx, self._ctx.clock.wall()
         replica = ctx.kv.confirmed_replica if is_ordered and ctx.kv is not None else None
         person = None if replica is None else accounts.authenticate_locally(replica, token, wall)
-        if person is None and certified and not token:
-            person = await accounts.of_certificate(ctx.store, certified, wall)
-        elif person is None:
-            person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
+        try:
+            if person is None and certified and not token:
+                person = await accounts.of_certificate(ctx.store, certified, wall)
+            elif person is None:
+                person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
+        except errors.UnauthenticatedError as error:
+            if not ctx.recovery:
+                raise
+            hint = "the store has lost data, perhaps including this token; recover it with `tiercast store recover`"
+            raise errors.UnauthenticatedError(error.message, hint=hint) from error
         return msgspec.structs.replace(caller, name=person.qualified_name(check_account(ctx, person)), person=person)
 
     async def audit_refusal(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:

@@ -9,6 +9,7 @@ If the store has a single member, no other process can open the store, so the in
 start-up.
 """
 
+import contextlib
 import errno
 import functools
 import os
@@ -305,6 +306,7 @@ class MicRole:
                 await self._stop_listening("the coordinator is stopping")
                 if running is not None and running.mic.ctx.leadership is not None:
                     await _release_leadership(running.mic.ctx.leadership)
+                    await _count_last_writes(running.mic.ctx)
                 if self._store is not None:
                     await self._store.close()
 
@@ -336,6 +338,7 @@ class MicRole:
         """Make this coordinator the leader if no other coordinator is. Otherwise act as a standby, and redirect
         connecting servers to the leader. Raises `TiercastError` if the attempt fails.
         """
+        await self._reopen_if_replaced()
         assert self._store is not None
         try:
             if self._move.has_missed_move:
@@ -363,6 +366,16 @@ class MicRole:
         await self._stand_by(self._store)
         if self._reads is not None:
             await self._reads.update(is_standby=standby_report.code == "standby")
+
+    async def _reopen_if_replaced(self) -> None:
+        """If the data of an external store was restored or replaced, drop what was read from it and open it again."""
+        if not (isinstance(store := self._store, engine.Reopenable) and store.must_reopen):
+            return
+        await self._stop_listening("the data of the store was restored or replaced")
+        self._store = await store.reopen()
+        self._move.register_store(self._store)
+        self._reopened.set()
+        self._reopened = anyio.Event()
 
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
@@ -462,6 +475,8 @@ class MicRole:
         try:
             if isinstance(store, port.External):  # the members of the built-in store reject a replaced machine
                 await authority_keys.check_not_replaced(store, self._local_state.own.identity)
+                if await store.find_loss():
+                    return None  # reporting the loss needs no lease
             other = await leadership.other_leader_id(store, self._local_state.identity.server_id)
             (self._leader_seen.record_lease_free if other is None else self._leader_seen.record_lease_held)()
             if other is not None and other != self._other[0]:
@@ -738,6 +753,13 @@ async def _release_leadership(leader_lease: leadership.Leadership) -> None:
             await leader_lease.release()
         except errors.TiercastError as problem:
             _LOG.info("cannot release the leader lease", reason=problem.message)
+
+
+async def _count_last_writes(ctx: request_context.RequestContext) -> None:
+    """Try for up to one second to add the last writes to the evidence that reveals a restore of an external store."""
+    if isinstance(ctx.store, port.External) and ctx.deps.lineage is not None:
+        with anyio.move_on_after(1.0), contextlib.suppress(errors.TiercastError):
+            await ctx.deps.lineage.lost()
 
 
 async def _reject_join(_verb: str, _over: str, _carried: bytes) -> tuple[str, bytes]:

@@ -64,10 +64,19 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             text = _create_raft_store(ground, local_state, result, state)
         else:
             text = etcd.replace_store(into, local_state.identity.cluster, state)
+            if text and not _had_another_store(ground, local_state, into):
+                # The other coordinators share the recovered store, so a working one is no reason to deny the start.
+                restore_guard.schedule_check(local_state.root, (), ())
             text += _move_raft_files_aside(ground)
         engine.save_etcd_settings(local_state.root, into)
         _write_local_cache(ground, local_state, result, values)
         return text
+
+
+def _had_another_store(env: handover.StoreEnv, local_state: server_state.ServerState, into: access.Access) -> bool:
+    """Return whether this server's coordinator has so far used a store other than the one in the etcd `into`."""
+    former = engine.load_etcd_settings(local_state.root)
+    return env.layout.store.exists() if former is None else former.address != into.address
 
 
 def _create_raft_store(

@@ -7,13 +7,13 @@ Invariant: with either backend, only one process on this server has the store op
 
 import pathlib
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import anyio
 import msgspec
 
 from coordinator import effects
-from coordinator.host import lock, private_key, secret_input
+from coordinator.host import disk, lock, logs, private_key, secret_input
 from coordinator.mic.state import bootstrap
 from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
@@ -50,6 +50,16 @@ class MicStore(port.Store, Protocol):
         ...
 
     async def snapshot(self, target: pathlib.Path) -> int: ...
+
+
+@runtime_checkable
+class Reopenable(MicStore, Protocol):
+    """An external store that a running coordinator can open again."""
+
+    @property
+    def must_reopen(self) -> bool: ...
+
+    async def reopen(self) -> MicStore: ...
 
 
 # --- the settings -----------------------------------------------------------------------------------------------------
@@ -154,7 +164,8 @@ async def open_store(
     etcd_access = load_etcd_settings(local_state.root)
     if etcd_access is None:
         return await member_setup.open_store(layout.store, local_state, clock, random, current_hosts)
-    from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 an HTTP client, for those who need one
+    from coordinator.store.backends.etcd import restores  # noqa: PLC0415 an HTTP client, for those who need one
+    from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 as above
 
     store = etcd.EtcdStore(
         etcd_access,
@@ -165,8 +176,13 @@ async def open_store(
         held=await _lock_directory(layout.store),
     )
     store.copies = layout.store
+    store.keep_evidence(restores.Detector(disk.DirectoryDisk(layout.store), _warn_of_evidence))
     store.start_serving()
     return store
+
+
+def _warn_of_evidence(reason: str) -> None:
+    logs.Log("mic").warning("a restore of etcd may go unnoticed", reason=reason)
 
 
 async def _lock_directory(directory: pathlib.Path) -> lock.DirectoryLock:

@@ -3,6 +3,7 @@
 Invariant: existing data is never overwritten. When the store is replaced, its old keys stay in etcd.
 """
 
+import contextlib
 import pathlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
@@ -14,7 +15,7 @@ from coordinator.host import disk
 from coordinator.mic.state import consistency_check, key_history, keys
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, engine, handover, inspect
-from coordinator.store import commands, membership, mvcc
+from coordinator.store import commands, membership, mvcc, port
 from coordinator.store.backends.etcd import access, administration
 from coordinator.store.backends.etcd import store as etcd
 from tiercast import errors
@@ -36,7 +37,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
             store_status = answer.status
         else:
             yield "source    etcd (no coordinator is running on this machine)"
-            store_status = self._run(lambda store: store.status())
+            store_status = self._run(_status)
             if not store_status.members:
                 raise errors.NoQuorumError(store_status.alarms[0])
         yield f"etcd      {self.used.address}" + ("  (TLS)" if self.used.ca_pem else "")
@@ -136,6 +137,12 @@ def read_state(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.Stat
         return run_with_store(used, cluster, _state), ""
     except errors.TiercastError as problem:
         return mvcc.State(), problem.message
+
+
+async def _status(store: etcd.EtcdStore) -> port.StoreStatus:
+    with contextlib.suppress(errors.TiercastError):  # the status reports the error
+        await store.find_loss()
+    return await store.status()
 
 
 async def _state(store: etcd.EtcdStore) -> mvcc.State:

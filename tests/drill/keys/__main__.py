@@ -14,7 +14,7 @@ import tempfile
 
 from bench.demo import cluster
 from tests.drill import network
-from tests.drill.keys import play
+from tests.drill.keys import play, restores
 from tests.drill.keys import system as systems
 from tests.support import installation, outage_system, seeds
 
@@ -25,6 +25,7 @@ def main():
     parser.add_argument("--seed", type=int, default=seeds.draw(), help="the default is a new seed")
     parser.add_argument("--short", action="store_true", help="pause between rounds, and omit procedures and commands")
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
+    parser.add_argument("--only-restores", action="store_true", help="only restore etcd, with which --etcd ends")
     parser.add_argument(
         "--program",
         type=pathlib.Path,
@@ -43,10 +44,13 @@ def main():
     systems.System.has_local_reports = systems.System.has_owned_folders and "0.10.0" not in version
     systems.System.keeps_etcd_streams = systems.System.is_current and "0.8.0" not in version
     print(f"seed {options.seed}", flush=True)
-    with systems.System({}, in_etcd=options.etcd) as system:
+    with systems.System({}, in_etcd=options.etcd or options.only_restores) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))
         drill = play.Drill(system, program.with_name("python"), options.seed, is_short=options.short)
-        drill.play(options.seconds)
+        if not options.only_restores:
+            drill.play(options.seconds)
+        if system.etcd is not None and restores.is_supported(version) and not drill.violations:
+            drill.violations += restores.play(system, options.seed)
         print(", ".join(f"{name}: {count}" for name, count in drill.counts.items()), *drill.violations, sep="\n")
         if drill.violations:
             print(f"the logs are in {_keep_logs(system.world.root)}")

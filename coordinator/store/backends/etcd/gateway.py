@@ -10,6 +10,7 @@ Invariants:
 import asyncio
 import contextlib
 import enum
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from coordinator import effects
@@ -57,6 +58,8 @@ class Gateway:
         self._newest = messages.Header()
         self.over: errors.TiercastError | None = None
         """The error that every call raises once the etcd cluster must no longer be used, or None."""
+        self.on_loss: Callable[[str], None] = lambda _reason: None
+        """Called with the reason when a response shows that etcd has lost data."""
         self.doubtful = False
         """Whether the last call to etcd found no quorum. If so, the store tests for a quorum with a read before the
         next write.
@@ -200,7 +203,7 @@ class Gateway:
                     member,
                     messages.RANGE,
                     messages.encode(guard),
-                    messages.HeaderResponse,
+                    messages.Range,
                     headers=headers,
                     limit_s=call.attempt_timeout_s,
                 )
@@ -210,6 +213,7 @@ class Gateway:
                 # restored from a backup may never reach that index.
                 self.forget_token()
                 raise
+            member.store_cluster = answer.header.cluster_id if answer.kvs else 0
             self.members.check_cluster(member, answer.header.cluster_id)
             member.known = True
 
@@ -226,6 +230,7 @@ class Gateway:
                 hint="etcd was restored from a backup or lost its disk; run `tiercast store recover` to "
                 "rebuild the store",
             )
+            self.on_loss(self.over.message)
             raise self.over
         if header.revision > self._newest.revision:
             self._newest = header

@@ -26,7 +26,7 @@ from tiercast import errors
 
 WRITER_BYTES: Final = 6
 WRITERS: Final = 64  # number of most recent writers that are remembered
-LOST: Final = "servers have seen a newer store than the one in this etcd, so etcd has lost acknowledged writes"
+LOST: Final = "servers have seen a newer store, so etcd was restored and has lost acknowledged writes"
 
 
 class WriteCounter(msgspec.Struct, frozen=True):
@@ -57,6 +57,15 @@ class WriteCounter(msgspec.Struct, frozen=True):
         """
         writer = log.term_at_index(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
+
+
+def decode_counter(response: messages.Range) -> WriteCounter:
+    """Decode the write counter from etcd's response. Raises `DamagedError` if the key has another content."""
+    try:
+        return msgspec.json.decode(response.kvs[0].value, type=WriteCounter) if response.kvs else WriteCounter()
+    except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
+        name = response.kvs[0].key.decode(errors="replace")
+        raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
 
 
 class WriteCounterTracker:
@@ -100,14 +109,7 @@ class WriteCounterTracker:
 
     async def _read(self, location: transactions.DataLocation) -> None:
         response = await self._gateway.call(messages.RANGE, {"key": location.keys.counter_key}, messages.Range)
-        self._mark, self._revision = WriteCounter(), 0
-        if response.kvs:
-            try:
-                self._mark = msgspec.json.decode(response.kvs[0].value, type=WriteCounter)
-            except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
-                name = location.keys.counter_key.decode(errors="replace")
-                raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
-            self._revision = response.kvs[0].mod_revision
+        self._mark, self._revision = decode_counter(response), response.kvs[0].mod_revision if response.kvs else 0
 
     async def _write(self, location: transactions.DataLocation) -> bool:
         """Increment the write counter. Return False if another process has changed the counter since this process

@@ -104,6 +104,11 @@ class KeyLayout:
         return self.all + b"mark"
 
     @property
+    def verdict_key(self) -> bytes:
+        """Return the etcd key that says why this root has lost writes (see `restores`)."""
+        return self.all + b"lost"
+
+    @property
     def sessions_prefix(self) -> bytes:
         return self.all + b"sessions/"
 

@@ -73,6 +73,8 @@ class Member:
         self.endpoint = endpoint
         self.known = False
         """Whether the member's version and cluster id have been checked since its last failure."""
+        self.store_cluster = 0
+        """The cluster id with which the member has last shown the store's guard key, or 0."""
         self.checking = asyncio.Lock()
         self.looked: float | None = None
         self.probe_lock = asyncio.Lock()
@@ -214,8 +216,11 @@ class Members:
     def check_cluster(self, member: Member, cluster: int) -> None:
         """Record the member's cluster id. Raises `IdentityError` if the other members belong to a different
         cluster.
+
+        A restore can give etcd a new id, so the id may change once every member has shown the store under it.
         """
-        self.cluster = self.cluster or cluster
+        is_restored = all(one.store_cluster == cluster for one in self._all)
+        self.cluster = cluster if is_restored else self.cluster or cluster
         if cluster != self.cluster:
             raise errors.IdentityError(
                 f"etcd at {member.endpoint} belongs to another cluster: its cluster id is {cluster:x} (expected "

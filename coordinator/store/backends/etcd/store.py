@@ -34,6 +34,7 @@ from coordinator.store.backends.etcd import (
     premises,
     reads,
     refusals,
+    restores,
     shared_reads,
     shared_watches,
     space,
@@ -85,7 +86,7 @@ class EtcdStore:
         self._reads = shared_reads.SharedReads()
         self._premises = premises.Premises(self.get)
         self._attached = leases.KnownKeys()
-        self._lost = False
+        self._restores = restores.Detector()
         self._access = used
         self._cluster = cluster
         self._random = random
@@ -128,6 +129,24 @@ class EtcdStore:
                     create=self._create,
                 )
         return self._opened
+
+    def keep_evidence(self, detector: restores.Detector) -> None:
+        """Use a detector of restores that outlasts this object."""
+        self._restores, self.gateway.on_loss = detector, detector.record_loss
+
+    @property
+    def must_reopen(self) -> bool:
+        return self.gateway.over is not None
+
+    async def reopen(self) -> "EtcdStore":
+        """Close this store, and return a new one for the coordinator. Only the lock and the evidence carry over."""
+        held, self._held = self._held, None
+        store = EtcdStore(self._access, self._cluster, self.gateway.clock, self._random, create=self._create, held=held)
+        store.copies = self.copies
+        store.keep_evidence(self._restores)
+        await self.close()
+        store.start_serving()
+        return store
 
     def start_serving(self) -> None:
         """Prepare the store for a coordinator, which runs for long and has many watches. From now on, the timeouts
@@ -451,8 +470,14 @@ class EtcdStore:
         return self._marks.point
 
     async def lost(self, seen: Iterable[port.CommitPoint] = ()) -> tuple[str, ...]:
-        self._lost = await self._marks.has_lost_writes((await self.ensure_connected()).ours, seen)
-        return (history_marks.LOST,) if self._lost else ()
+        location = (await self.ensure_connected()).ours
+        if not await self.find_loss() and await self._marks.has_lost_writes(location, seen):
+            await self._restores.publish_loss(self.gateway, location)
+        self._restores.record_point(self._marks.point)
+        return (self._restores.verdict,) if self._restores.verdict else ()
+
+    async def find_loss(self) -> str:
+        return await self._restores.check(self.gateway, (await self.ensure_connected()).ours)
 
     async def status(self) -> port.StoreStatus:
         """Return the store's status. If no etcd member responds, the reason is reported as an alarm in the status
@@ -467,7 +492,8 @@ class EtcdStore:
             if not known_keys:
                 self._keys, self._counted_at = store_status.keys, now
             await self._space.refresh()
-            alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
+            loss = self._restores.verdict
+            alarms = (*store_status.alarms, *((f"{loss}; run `tiercast store recover`",) if loss else ()))
             return msgspec.structs.replace(store_status, alarms=alarms, space=self.space)
         except errors.TiercastError as error:
             revision = self.gateway.revision
@@ -538,6 +564,7 @@ class EtcdStore:
             self._tidying.cancel()
             await asyncio.wait((self._tidying,))
         await self.gateway.close()
+        await self._restores.flush()
         if self._held is not None:
             self._held.release()
 

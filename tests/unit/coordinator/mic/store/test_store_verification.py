@@ -12,7 +12,7 @@ from tiercast.api import base, kv
 
 
 class ExternalStore(mic_world.Store):
-    space, slow_s, term = None, 0.0, 1
+    space, slow_s, term, must_reopen = None, 0.0, 1, False
     losses: tuple[str, ...] | None = ()
     """The result of the check for lost writes, or None if the check fails."""
 
@@ -27,6 +27,9 @@ class ExternalStore(mic_world.Store):
 
     async def run_presuming(self, _key, act):
         return await act()
+
+    async def find_loss(self):
+        return "".join(self.losses or ())
 
     def point(self):
         return None
