@@ -6,6 +6,7 @@ write that directory, so the worker process follows no link there and reads only
 
 import contextlib
 import hashlib
+import itertools
 import os
 import pathlib
 
@@ -28,11 +29,17 @@ def report(state: pathlib.Path, reporter: str, problem: str) -> None:
 
 def read(state: pathlib.Path) -> str:
     """Return the first line of one of the current problems, or an empty string."""
+    return next(iter(read_several(state, 1)), "")
+
+
+def read_several(state: pathlib.Path, limit: int) -> list[str]:
+    """Return the first line of each current problem, up to a number of them."""
+    lines = []
     with contextlib.suppress(OSError), safe_files.open_folder(state / _FOLDER, state) as folder:
-        for name in (name for name in folder.names() if name.isalnum()):  # the others are still being written
+        for name in itertools.islice(filter(str.isalnum, folder.names()), limit):  # the others are still being written
             with folder.open_file(name) as file:
-                return file.read(limits.DETAIL_CHARACTERS).decode(errors="ignore").partition("\n")[0]
-    return ""
+                lines.append(file.read(limits.DETAIL_CHARACTERS).decode(errors="ignore").partition("\n")[0])
+    return lines
 
 
 def clear(state: pathlib.Path) -> None:

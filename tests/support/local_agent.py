@@ -5,7 +5,7 @@ import types
 from coordinator.hop.keys import replica
 from coordinator.propagation.keys import hash_tree, origin, reader_table
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell.local import local_readers
+from nodeagent.servershell.local import local_readers, role_evidence
 from tests.simulation.published_keys import SIGNER
 
 FOLDER = "/kv/till/"
@@ -17,20 +17,21 @@ class Agent:
         self.admission = types.SimpleNamespace(name="a")
         self.expanded = types.SimpleNamespace(by_server={"a": []})
         self.role_acks, self.ready_periods, self.revision = [], {}, 0
+        self.files = role_evidence.RoleFiles(directory / "logs", directory / "state")
         self._marker, self._entries = directory / "readers", {}
 
     async def start(self):
         """Start or restart the agent, which loses its reports."""
         if not self.copy.loaded.is_set():
             await self.copy.load()
-        self.readers = local_readers.LocalReaders(self.copy, self, self._marker)
+        self.readers = local_readers.LocalReaders(self.copy, self, self._marker, self.files)
 
     def place(self, name, health="healthy", **params):
         """Add or replace a role. With the health None, its worker process has not reported."""
         roles = [one for one in self.expanded.by_server["a"] if one.name != name]
         self.expanded.by_server["a"] = [
             *roles,
-            types.SimpleNamespace(name=name, type="process", enabled=True, params=params),
+            types.SimpleNamespace(name=name, identity=name, type="process", enabled=True, params=params),
         ]
         self.role_acks = [one for one in self.role_acks if one.role != name]
         self.ready_periods.pop(name, None)

@@ -4,7 +4,7 @@ import contextlib
 
 import anyio
 
-from coordinator.mic.keyspace.stages import verdicts
+from coordinator.mic.keyspace.stages import observations
 from coordinator.mic.kv import guarded
 from coordinator.mic.settings.staged import controller, surveys
 from tests.support import conditions, owned_world, site_world
@@ -25,6 +25,7 @@ class World(site_world.World):
         self.pauses_at = lambda _site, _values: False
         """Whether a till has not answered yet."""
         monkeypatch.setattr(surveys, "observe", self._observe)
+        monkeypatch.setattr(surveys, "find_offline_sites", lambda _ctx, _folder, sites: self.offline & set(sites))
         monkeypatch.setattr(guarded, "SCHEMA_COST", 0)  # the clock stands still, so the rate limit never recovers
         for name in ("POLL_S", "WRITES_S", "PROBLEM_S"):
             monkeypatch.setattr(controller, name, 0.01)
@@ -32,7 +33,8 @@ class World(site_world.World):
     async def at(self, site, folder=b"/kv/till/"):
         return await super().at(site, folder, waits=False)
 
-    async def _observe(self, ctx, folder, _revision, sites, _wait_s=0.0):
+    async def _observe(self, ctx, asked):
+        folder, sites = asked.folder, asked.sites
         requested_at, programs = ctx.clock.monotonic(), []
         for site in sorted(set(sites).intersection(BRANCHES) - self.offline):
             self.seen[site].append(values := await self.at(site))
@@ -41,7 +43,10 @@ class World(site_world.World):
             place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "running_s": 1000.0}
             programs.append(readers.Reader(prefix=folder, program="till", pid=1, state=state, reason=REASON, **place))
         offline = {f"{site}-a" for site in self.offline}
-        return verdicts.Observation(requested_at, programs, offline, (), surveys.frozen_sites(ctx))
+        return observations.Observation(
+            requested_at, programs, offline, offline_sites=self.offline, is_system_frozen=surveys.is_system_frozen(ctx),
+            invalid_sites=ctx.kv.owned.table_of(folder.encode()).invalid_sites,
+        )  # fmt: skip
 
     async def start(self, values, stages=("site:b1", "2"), *, schema=None, sections=None, code="", **how):
         """Start a staged change without following it. With the `code` None, the request may be refused."""

@@ -164,6 +164,14 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """
     ready_timeout_s: float = 0.0
     """How long a waiting program may take to become ready after a restart, or 0 if that is not known."""
+    failed_ago_s: tuple[float, ...] = ()
+    """The times since the program's last failures on this host, oldest first."""
+    replaced_ago_s: tuple[float, ...] = ()
+    """The times since the program has last replaced processes on this host without failing, as for recycled workers."""
+    is_unobserved: bool = False
+    """Whether only further reports can show that the process still runs, because neither its connection nor a server
+    agent would notice its end.
+    """
 
 
 class Readers(msgspec.Struct, frozen=True, kw_only=True):

@@ -35,6 +35,8 @@ class NewChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     stages: tuple[str, ...] = ()
     """The stages as in the document, which count sites here. Without any, the change has only its last stage."""
     stage_s: float = STAGE_S
+    require_pilot: bool = False
+    """Whether to reject the change if a `site:` or `label:` stage has changed sites, and none of them qualifies."""
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,6 +45,10 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """The sites whose values change in this stage. The last stage also has the clients of the coordinator."""
     result: str = ""
     """If the stage has passed, what it has shown."""
+    added: tuple[str, ...] = ()
+    """Those of `sites` that the selector has not chosen. They try values that no chosen site gets."""
+    delivered: float = 0.0
+    """When the sites were given the change, in seconds since 1970."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +59,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     state: _State
     ended: float
     cause: str = ""
+    started: float = 0.0
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,6 +99,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     """On request, and while the change is running, the changed values of the base and of each section."""
     earlier: tuple[Outcome, ...] = ()
     """The folder's previous staged changes, newest first."""
+    warnings: tuple[str, ...] = ()
+    """The stages whose own sites cannot try the change."""
 
     @property
     def is_in_last_stage(self) -> bool:

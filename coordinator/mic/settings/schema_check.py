@@ -102,7 +102,7 @@ async def list_schemas(
             kv.FolderSchema(prefix=name, text=text.decode(), owned=owned, has_sections=has_sections, staged=staged)
         )
     access.charge(sum(len(one.text) for one in found) // operations.EVENT_BYTES)
-    return kv.FolderSchemas(schemas=tuple(found), is_frozen="" in surveys.frozen_sites(ctx) or msgspec.UNSET)
+    return kv.FolderSchemas(schemas=tuple(found), is_frozen=surveys.is_system_frozen(ctx) or msgspec.UNSET)
 
 
 def _excerpt(text: bytes, prefix: bytes) -> bytes:

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import collections
+import itertools
 from collections.abc import Container, Iterator
 from typing import NamedTuple, cast
 
@@ -28,6 +29,7 @@ ROUND_S = 6.0  # the longest wait for the responses to one round of requests
 LAST_ROUND_S = 1.5  # the time that a round gets even if the deadline is closer
 PAUSE_FIRST_S, PAUSE_LIMIT_S = 0.01, 1.0  # between two rounds of requests
 FRESH_S = 5.0  # an older response is requested again before the list is returned
+REMEMBERED = 256  # other folders of one server, which is as many as can be owned
 
 
 class _Response(NamedTuple):
@@ -38,6 +40,10 @@ class _Response(NamedTuple):
     @property
     def is_final(self) -> bool:
         return self.has_keys and not (self.content.collecting_s or self.content.counts.get(readers.WAITING))
+
+
+class LastListings(dict[names.ServerId, set[str]]):
+    """The folders for which each server has listed programs to this leader."""
 
 
 class Survey:
@@ -117,8 +123,18 @@ class Survey:
                 )
                 self._responses[server] = _Response(response, times[server][1], has_keys)
                 self._expired.discard(server)
+                self._remember(server, response)
             elif response.is_unsupported:
                 self._outdated.add(server)
+
+    def _remember(self, server: names.ServerId, response: reader_table.ServerReaders) -> None:
+        listings = self._ctx.component(LastListings)
+        kept = (
+            one
+            for one in listings.get(server, ())
+            if response.collecting_s or not reader_table.overlap(one, self._prefix)
+        )
+        listings[server] = {*itertools.islice(kept, REMEMBERED), *(one.prefix for one in response.listed)}
 
     def _known(self) -> dict[names.ServerId, _Response]:
         """Return the responses that still hold. The programs of a server that went offline while they were awaited are
@@ -133,10 +149,10 @@ class Survey:
                 counts[_state(one, state)] += one.content.counts.get(state, 0)
         return counts
 
-    def programs(self) -> Iterator[readers.Reader]:
+    def programs(self, *, with_ended: bool = False) -> Iterator[readers.Reader]:
         for server, response in self._known().items():
             name, site = self.servers[server].name, self.servers[server].site
-            for one in response.content.listed:
+            for one in (*response.content.listed, *response.content.ended * with_ended):
                 if one.state in readers.STATES and reader_table.overlap(one.prefix, self._prefix):
                     state = _state(response, one.state)
                     yield msgspec.structs.replace(one, host=name, server=name, site=site, state=state)

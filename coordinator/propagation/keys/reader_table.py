@@ -12,11 +12,13 @@ Invariants:
 import collections
 import heapq
 import math
+import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
+from coordinator.propagation.keys import program_hosts
 from tiercast.api import readers
 from tiercast.common import key_names, limits
 
@@ -27,7 +29,7 @@ RESTART_FACTOR = 2.5  # supervisors double the pause between the starts of a fai
 RESTART_S = 330.0  # Kubernetes waits up to five minutes before it starts a failing program again
 PER_ACCOUNT = limits.KV_WATCHES  # each program has a watch
 
-Key = tuple[str, ...]
+Key = program_hosts.Key
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -51,6 +53,8 @@ class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
     listed: tuple[readers.Reader, ...] = ()
     collecting_s: Annotated[float, msgspec.Meta(ge=0, le=SILENT_S)] = 0.0
     overflow: bool = False
+    ended: tuple[readers.Reader, ...] = ()
+    """The programs that have failed, and have no process at the moment."""
 
 
 class _Item(Protocol):
@@ -89,6 +93,8 @@ class Connection(msgspec.Struct, gc=False):
 
     has_ended: bool = False
     was_closed_by_client: bool = False
+    keys: set[Key] = set()
+    """The readers whose last report it has carried."""
 
 
 class Entry(msgspec.Struct, gc=False):
@@ -106,6 +112,11 @@ class Entry(msgspec.Struct, gc=False):
     proven_at: float = math.inf
     """When the start that followed such a failure will have lasted that long."""
     first_reported_at: float = math.inf
+    first_revision: int = 0
+    """The first revision that the process has confirmed."""
+    is_first_failure: bool = False
+    """Whether `kv exec` has failed once in its first start, which may have nothing to do with the values."""
+    host: program_hosts.Host | None = None
 
     @property
     def secrets(self) -> readers.SecretsInUse | None:
@@ -124,9 +135,8 @@ class Entry(msgspec.Struct, gc=False):
         has_keys = read > 0 and (read >= folder.revision or (read >= folder.last_put and ack.keys == folder.keys))
         has_keys = has_keys and not self.has_old_secrets(folder)
         if ack.closed:  # the program has failed with these keys, which remains true although it no longer reports
-            if self.proven_at < math.inf:
-                return readers.REJECTED if has_keys and now < self.proven_at else ""
-            return readers.REJECTED if has_keys else readers.FAILED
+            state = readers.REJECTED if has_keys and not self.is_first_failure else readers.FAILED
+            return state if self.proven_at == math.inf or (has_keys and now < self.proven_at) else ""
         if now >= self.silent_at:
             has_left = self.connection and self.connection.was_closed_by_client and now >= self.reported_at + SILENT_S
             return "" if has_left else readers.SILENT
@@ -145,13 +155,15 @@ class Found(NamedTuple):
     has_old_secrets: bool = False
 
     def describe(self, now: float) -> readers.Reader:
-        ack = self.entry.ack
+        ack, host, carrier = self.entry.ack, self.entry.host, self.entry.connection
         return readers.Reader(
             prefix=ack.prefix, host=ack.host, program=ack.program, pid=ack.pid, state=self.state, revision=ack.revision,
             rejected=ack.rejected, reason=ack.reason, age_s=round(now - self.entry.reported_at, 1), role=ack.role,
             callback_error=ack.callback_error, postponed=ack.postponed, expires_s=self.expires_s,
             has_old_secrets=self.has_old_secrets, account=self.key[0], restarts=ack.restarts,
-            running_s=max(0.0, now - self.entry.first_reported_at),
+            running_s=max(0.0, now - self.entry.first_reported_at), is_unobserved=carrier is None or carrier.has_ended,
+            failed_ago_s=_ages(host.failures, now) if host else (),
+            replaced_ago_s=_ages(host.replacements, now) if host else (),
         )  # fmt: skip
 
 
@@ -170,6 +182,8 @@ class Table:
         self.connections: dict[str, Connection] = {}
         """The open connections that have carried a report."""
         self._rejecting: dict[Key, Entry] = {}
+        self._hosts = weakref.WeakValueDictionary[Key, program_hosts.Host]()
+        """A host is known for as long as one of its entries is."""
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
 
@@ -182,6 +196,8 @@ class Table:
             return key
         if ack.closed and ack.rejected:  # all failed starts of a program share one entry
             self._put(starts, _failed_start(ack, old, own.get(starts), now), is_listed=True)
+        elif ack.closed and ack.restarts and not ack.reason:  # a run under `kv exec` has ended cleanly
+            self.remove(starts)
         elif ack.revision and not ack.closed and (old is None or not old.ack.revision) and starts in own:
             if own[starts].required_s:
                 own[starts].proven_at = now + own[starts].required_s
@@ -192,8 +208,20 @@ class Table:
         using_since = old.using_since if old is not None and old.ack.revision == ack.revision else now
         entry = Entry(ack, now, now if ack.closed else now + SILENT_S, since, carrier, using_since)
         entry.first_reported_at = now if old is None else old.first_reported_at
-        self._put(key, entry, is_listed=not ack.closed)
+        entry.first_revision = (old is not None and old.first_revision) or ack.revision
+        entry.host = host = (old and old.host) or self._hosts.setdefault(starts, program_hosts.Host(ack))
+        if self._put(key, entry, is_listed=not ack.closed):
+            host.on_report(key, ack, None if old is None else old.ack, now, entry.silent_at)
+            if ack.closed:
+                host.on_end(key, ack, entry.first_reported_at)
         return key
+
+    def end(self, key: Key) -> None:
+        """Record that a process has ended without a last report."""
+        if key[0] in self._by_account and (entry := self._by_account[key[0]].get(key)) is not None:
+            self._unlist(key)
+            entry.silent_at = entry.reported_at
+            _end_process(key, entry)
 
     def disconnect(self, connection: str, *, by_client: bool) -> None:
         """Record the end of a connection. Some servers end their workers without a last report, so a program that has
@@ -201,6 +229,8 @@ class Table:
         """
         if (ended := self.connections.pop(connection, None)) is not None:
             ended.has_ended, ended.was_closed_by_client = True, by_client
+            for key in ended.keys if by_client else ():
+                _end_process(key, self._by_account[key[0]][key])
 
     def find(self, folders: Mapping[str, FolderSummary], now: float) -> Iterator[Found]:
         """Yield the programs of these folders.
@@ -219,13 +249,21 @@ class Table:
                 elif state:
                     yield Found(state, key, entry, has_old_secrets=entry.has_old_secrets(folder))
 
+    def find_ended(self, prefix: str, now: float) -> Iterator[readers.Reader]:
+        """Yield the programs that have failed on a host, and have no process there at the moment."""
+        for (account, folder, *_), host in self._hosts.items():
+            if host.failures and not host.has_process and overlap(folder, prefix):
+                entry = Entry(host.last_ack, host.failures[-1], now, now, host=host)
+                yield Found(readers.FAILED, (account,), entry).describe(now)
+
     def expect(self, waiting: Iterable[Entry], now: float) -> None:
         """Give each awaited program whose connection has ended the time for one report, since it may be alive."""
         for entry in waiting:
             if entry.connection is not None and entry.connection.has_ended:
                 entry.silent_at = min(entry.silent_at, now + readers.ATTEMPT_S)
 
-    def _put(self, key: Key, entry: Entry, *, is_listed: bool) -> None:
+    def _put(self, key: Key, entry: Entry, *, is_listed: bool) -> bool:
+        """Return False if the entry is dropped, because its account is at the limit."""
         account, prefix, now = key[0], entry.ack.prefix, entry.reported_at
         own = self._by_account[account]
         self.remove(key)
@@ -236,19 +274,29 @@ class Table:
                 while not prefix.startswith(common):
                     common = common[:-1]
                 self._dropped[account] = common, now
-                return
+                return False
             self.remove(oldest)
         own[key] = entry
+        if entry.connection is not None:
+            entry.connection.keys.add(key)
         if is_listed:
             self.by_folder.setdefault(prefix, {})[key] = entry
-            if entry.ack.rejected:
+            if entry.ack.rejected and not entry.is_first_failure:
                 self._rejecting[key] = entry
+        return True
 
     def remove(self, key: Key) -> None:
-        if self._by_account[key[0]].pop(key, None) is not None:
-            self._rejecting.pop(key, None)
-            if (same := self.by_folder.get(key[1], {})).pop(key, None) is not None and not same:
-                del self.by_folder[key[1]]
+        if (entry := self._by_account[key[0]].pop(key, None)) is not None:
+            self._unlist(key)
+            if entry.connection is not None:
+                entry.connection.keys.discard(key)
+            if entry.host is not None:
+                entry.host.forget(key)
+
+    def _unlist(self, key: Key) -> None:
+        self._rejecting.pop(key, None)
+        if (same := self.by_folder.get(key[1], {})).pop(key, None) is not None and not same:
+            del self.by_folder[key[1]]
 
     def expire(self, now: float) -> None:
         """Forget the programs that have been silent for long."""
@@ -277,13 +325,25 @@ class Table:
 
 def _failed_start(ack: readers.Ack, old: Entry | None, last: Entry | None, now: float) -> Entry:
     """`old` is the process's previous report, and `last` the program's previous failure."""
-    if last is None or now >= last.proven_at:
+    is_repeated = last is not None and now < last.proven_at
+    if last is None or not is_repeated:
         last = Entry(ack, now, now, now)
     silent_s = min(max(RESTART_FACTOR * (now - last.reported_at), SILENT_S), RESTART_S)
     entry = Entry(ack, now, now + silent_s, last.rejecting_since)
+    is_first_start = old is None or (old.first_revision in {0, ack.rejected} and not old.ack.reason)
+    entry.is_first_failure = ack.restarts and is_first_start and not is_repeated
     if old is not None and old.ack.revision == ack.rejected:
-        entry.required_s = min(2 * (now - old.using_since) + readers.ATTEMPT_S, LASTING_S)
+        entry.required_s = min(2 * (now - old.using_since) + readers.ATTEMPT_S, limits.PROBATION_S)
     return entry
+
+
+def _end_process(key: Key, entry: Entry) -> None:
+    if entry.host is not None:
+        entry.host.on_end(key, entry.ack, entry.first_reported_at)
+
+
+def _ages(times: Iterable[float], now: float) -> tuple[float, ...]:
+    return tuple(now - one for one in times)
 
 
 def _program(key: Key, entry: Entry) -> tuple[str, str, str]:

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import collections
+import itertools
 import pathlib
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol
@@ -21,7 +22,7 @@ from coordinator.hop.keys import replica
 from coordinator.host import procfs
 from coordinator.propagation.keys import reader_table
 from coordinator.propagation.protocol import messages, objects
-from nodeagent.servershell.local import known_readers, local_keys
+from nodeagent.servershell.local import known_readers, local_keys, role_evidence
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import key_names, limits
@@ -31,6 +32,8 @@ RECONNECT_S = 3.0  # for the clients of an agent that kept no record, which repo
 RECOUNT_S = 0.25  # how soon a waiting request notices that a process has ended
 WAIT_S = 5.0  # a waiting request occupies one of the few places on the site's connection
 LISTED = 200  # programs in one response
+ENDED = 8  # further programs in one response, which have failed and have no process
+NOTICE_S = 2.0  # for a program to read new keys, and to withdraw the problem of a rejection
 
 
 class Sender(NamedTuple):
@@ -68,13 +71,22 @@ class _Expected(NamedTuple):
 class LocalReaders:
     """The reports that this agent has received since it started."""
 
-    def __init__(self, copy: replica.Replica, server: Server, directory: pathlib.Path) -> None:
-        self._copy, self._server, self._clock = copy, server, copy.clock
+    def __init__(
+        self,
+        copy: replica.Replica,
+        server: Server,
+        directory: pathlib.Path,
+        files: role_evidence.RoleFiles | None = None,
+    ) -> None:
+        files = files or role_evidence.RoleFiles(directory.parents[1] / "logs", directory.parents[1] / "state")
+        self._copy, self._server, self._clock, self._files = copy, server, copy.clock, files
         self._table = reader_table.Table(limits.LOCAL_WATCHERS)
         self._known = known_readers.KnownReaders(directory)
         self._expected: collections.OrderedDict[tuple[str, str], _Expected] = collections.OrderedDict()
         self._ready_since: dict[object, float] = {}
         """When a listing has first found each of the current `ready_periods`."""
+        self._listed_copy = (0, 0.0)
+        """The revision of the copy, and when a listing has first found it."""
         self._reported = anyio.Event()
         self._began_at = self._clock.monotonic()
 
@@ -122,9 +134,9 @@ class LocalReaders:
                 self._known.remove(key)
             elif found is None or not found.is_running or found.start_ticks != process.start_ticks:
                 self._known.remove(key)
-                self._table.remove(key)
                 if entry.ack.role:
                     self._expect(entry.ack.role, key[1], _Expected(entry.reported_at, entry.silent_at))
+                self._table.end(key)
 
     async def respond(self, query: reader_table.Query) -> reader_table.ServerReaders:
         """List the programs as soon as the copy has the revision and no program is waiting, or after `wait_s`."""
@@ -146,10 +158,11 @@ class LocalReaders:
         folders = {name: self._summarize(name, query.revision, revision) for name in self._table.folders(query.prefix)}
         placed = {"", *(one.name for one in self._roles() if one.enabled)}
         found = [
-            one.describe(now)
+            msgspec.structs.replace(one.describe(now), is_unobserved=one.key not in self._known.processes)
             for one in self._table.find(folders, now)
             if one.entry.ack.role in placed or not one.entry.ack.closed  # a removed role will not start again
         ]
+        found += self._find_unreported_rejections(query, {(one.role, one.prefix) for one in found}, revision, now)
         found += self._roles_without_reports(query.prefix, {one.role for one in found}, now)
         found = list(self._with_health(found, now))
         return reader_table.ServerReaders(
@@ -159,22 +172,47 @@ class LocalReaders:
             tuple(_fit(reader_table.most_urgent(found, LISTED))),
             self._collecting_s(now),
             self._table.has_overflow(query.prefix),
+            tuple(itertools.islice((one for one in self._table.find_ended(query.prefix, now) if not one.role), ENDED)),
         )
 
+    def _find_unreported_rejections(
+        self, query: reader_table.Query, reporting: set[tuple[str, str]], stored: int, now: float
+    ) -> Iterator[readers.Reader]:
+        """Yield the roles whose program rejects the folder with a client that sends no reports. The rejection of an
+        earlier revision holds if no key is newer, and the program has had time to notice a deletion.
+        """
+        self._listed_copy = self._listed_copy if self._listed_copy[0] == stored else (stored, now)
+        for placed in (one for one in self._roles() if one.type == "process" and one.enabled):
+            for program, rejected, prefix in self._files.find_rejections(placed):
+                if reader_table.overlap(prefix, query.prefix) and (placed.name, prefix) not in reporting:
+                    folder = self._summarize(prefix, query.revision, stored)
+                    is_settled = now >= self._listed_copy[1] + NOTICE_S
+                    holds = rejected >= (folder.last_put if is_settled else folder.revision)
+                    yield readers.Reader(
+                        prefix=prefix, host="", program=program, pid=0, role=placed.name, rejected=rejected,
+                        state=readers.REJECTED if holds else readers.WAITING, reason="see the role's log",
+                    )  # fmt: skip
+
     def _with_health(self, found: list[readers.Reader], now: float) -> Iterator[readers.Reader]:
-        """Add the state of each program's `process` role."""
+        """Add the state and the failures of each program's `process` role."""
         periods, health = self._server.ready_periods, {one.role: one.health for one in self._server.role_acks}
         self._ready_since = {one: self._ready_since.get(one, now) for one in periods.values()}
-        processes = {one.name for one in self._roles() if one.type == "process"}
+        listed, wall = {one.role for one in found}, self._clock.wall()
+        processes = (one for one in self._roles() if one.type == "process" and one.name in listed)
+        failures = {str(one.name): self._files.find_failures(one, wall) for one in processes}
         for one in found:
-            if one.role not in processes:
+            if one.role not in failures:
                 yield one
-            elif one.role in periods:
-                ready_s = now - self._ready_since[periods[one.role]]
-                yield msgspec.structs.replace(one, role_health=role.Health.HEALTHY.value, ready_s=ready_s)
-            else:
-                state = health.get(names.RoleName(one.role)) or role.Health.PROGRESSING
-                yield msgspec.structs.replace(one, role_health=str(state))
+                continue
+            state = role.Health.HEALTHY if one.role in periods else health.get(names.RoleName(one.role))
+            yield msgspec.structs.replace(
+                one,
+                role_health=str(state or role.Health.PROGRESSING),
+                ready_s=now - self._ready_since[periods[one.role]] if one.role in periods else None,
+                # Only `kv exec` knows the failures after which it has started the program again itself.
+                failed_ago_s=max(failures[one.role], one.failed_ago_s if one.restarts else (), key=len),
+                replaced_ago_s=(),
+            )
 
     def _collecting_s(self, now: float) -> float:
         is_awaiting = now < self._began_at + COLLECTING_S and self._known.has_missing_reports()

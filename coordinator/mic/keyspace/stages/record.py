@@ -14,6 +14,7 @@ from coordinator.store import commands, port
 from tiercast.api import staged_changes
 
 EARLIER: Final = 10  # outcomes of previous changes
+CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
 
 
 class Content(msgspec.Struct, frozen=True):
@@ -56,6 +57,10 @@ class Record(msgspec.Struct, frozen=True):
     witnesses: tuple[Witness, ...] = ()
     unconfirmed: tuple[bytes, ...] = ()
     """The digests of the processes that had not confirmed the previous values."""
+    restless: tuple[bytes, ...] = ()
+    """The digests of the programs that restarted often with the previous values."""
+    roles: tuple[bytes, ...] = ()
+    """The digests of the roles that worked with the previous values, also of those that do not report."""
 
     def with_change(self, **fields: object) -> "Record":
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
@@ -100,5 +105,7 @@ class Stored:
 
 def outcomes(last: staged_changes.Change) -> tuple[staged_changes.Outcome, ...]:
     """Return the field `earlier` of the change that follows an ended one."""
-    own = staged_changes.Outcome(id=last.id, author=last.author, state=last.state, ended=last.ended, cause=last.cause)
+    own = staged_changes.Outcome(
+        id=last.id, author=last.author, state=last.state, ended=last.ended, cause=last.cause, started=last.started
+    )
     return (own, *last.earlier)[:EARLIER]

@@ -56,12 +56,14 @@ def choose(
     selectors: Sequence[str],
     matches: Mapping[str, Collection[str]],
     differences: Differences,
-    eligible: Collection[str],
+    ready: Collection[str],
+    impaired: Collection[str] = (),
 ) -> tuple[staged_changes.Stage, ...]:
     """Return the stages, of which the last has all other sites that change. `matches` has the named selectors of every
-    site that gets the folder. Raises `UsageError` if a selector matches no site.
+    site that gets the folder. A stage takes `impaired` sites only if it has no `ready` one, so that a broken program
+    holds up no change that another site can try. Raises `UsageError` if a selector matches no site.
     """
-    left = dict.fromkeys(sorted(differences.keys() & eligible))
+    left = dict.fromkeys(sorted(differences.keys() & ready or differences.keys() & impaired))
     stages: list[staged_changes.Stage] = []
     taken: set[str] = set()
     for selector in (one for one in selectors if one != rollout_settings.REST):
@@ -70,23 +72,37 @@ def choose(
             total = math.ceil(len(differences) * number / 100) if selector.endswith("%") else number
             chosen = _spread(left, differences, max(0, total - len(taken)))
         elif any(selector in own for own in matches.values()):
-            chosen = [site for site in left if selector in matches[site]]
+            named = [site for site in sorted(differences) if selector in matches[site]]
+            qualified = [site for site in named if site in ready] or [site for site in named if site in impaired]
+            chosen = [site for site in qualified if site not in taken]
         else:
             raise errors.UsageError(
                 f"the stage {selector[:64]} matches no site that gets the folder",
                 hint="compare it with the names and labels under `sites` in the document",
             )
+        selected = set(chosen)
         if not stages:
             chosen += _cover(left, differences, chosen)
             chosen = chosen or list(left)[:1]
             own_sites = _cover_own(left, differences, chosen)
             chosen += own_sites if len(own_sites) <= max(OWN_SITES, len(matches) // 10) else []
         if chosen:
-            stages.append(staged_changes.Stage(selector=selector, sites=tuple(sorted(chosen))))
+            added = tuple(sorted(set(chosen) - selected))
+            stages.append(staged_changes.Stage(selector=selector, sites=tuple(sorted(chosen)), added=added))
             taken.update(chosen)
             left = {site: None for site in left if site not in taken}
     rest = tuple(sorted(differences.keys() - taken))
     return (*stages, staged_changes.Stage(selector=rollout_settings.REST, sites=rest))
+
+
+def find_absent_pilots(
+    selectors: Sequence[str], matches: Mapping[str, Collection[str]], stages: Sequence[staged_changes.Stage]
+) -> dict[str, list[str]]:
+    """Return the changed sites of each `site:` or `label:` selector that has none of them in an early stage."""
+    *early, last = stages
+    served = {selector for stage in early for site in stage.sites for selector in matches[site]}
+    found = {one: [site for site in last.sites if one in matches[site]] for one in selectors if one not in served}
+    return {selector: sites for selector, sites in found.items() if sites}
 
 
 def find_untried(stages: Sequence[staged_changes.Stage], differences: Differences) -> tuple[str, ...]:

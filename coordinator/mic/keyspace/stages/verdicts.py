@@ -1,58 +1,31 @@
 """Decides from the programs' reports whether a stage passes, fails or waits. All times are monotonic.
 
+Each observation gives every witness one `Standing`, and `StageJudge._must_wait` is the manual's table of what follows
+from a standing in an early stage and in the last one.
+
 Invariants:
 
-- A *witness* is a program that has confirmed or rejected the previous values. Only one that has confirmed them has a
-  veto. The others can keep an early stage from passing, but never make the last stage go back.
-- An early stage passes only if it has witnesses, and all of them report that they use the change.
-- In the last stage, a witness that is offline, frozen or silent is named and fails nothing.
+- A witness passes only after it has shown a whole run with the change, and a sign of life at the end of that run.
+- One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
+  same fault with the previous values.
+- An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
+- The deadline moves once for a suspect, once for `restart_when`, and once for each replica that has waited for a turn.
 """
 
 import collections
 import enum
-import hashlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+import itertools
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import msgspec
-
 from coordinator import role
-from coordinator.mic.keyspace.stages import record
+from coordinator.mic.keyspace.stages import baselines, observations, record
 from tiercast.api import readers
-from tiercast.common import durations, wording
+from tiercast.common import durations, limits, wording
 
-AFTER_RESTART_S: Final = 60.0  # for so long, a program can still reject the values with which it has started
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
-NAME_CHARACTERS: Final = 64
-_FAILURES: Final = frozenset({readers.REJECTED, readers.CALLBACK_FAILED})
-_ALIVE: Final = _FAILURES | {readers.CURRENT, readers.WAITING, readers.DOWN}
-
-
-class Observation(NamedTuple):
-    """What the programs have reported since `requested_at`."""
-
-    requested_at: float
-    programs: Sequence[readers.Reader]
-    offline: Collection[str] = ()
-    """The servers that cannot be asked."""
-    incomplete: Collection[str] = ()
-    """The other servers that may have more programs. An empty name stands for the coordinator's clients."""
-    frozen: Collection[str] = ()
-    """The frozen sites."""
-
-
-class Baseline(NamedTuple):
-    """The programs that a change concerns, before they get it."""
-
-    witnesses: list[record.Witness]
-    unconfirmed: dict[bytes, str]
-    """The processes that do not work with the previous values, with their sites."""
-    healthy: set[str]
-    """The sites that have programs, all of which work with the previous values."""
-    rejecting: set[str]
-    """The sites whose only fault is that programs reject the previous values, so that they can try a fix."""
-    is_settled: bool
-    """Whether no program is about to confirm."""
+SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
 
 
 class Kind(enum.Enum):
@@ -72,168 +45,223 @@ class Verdict(NamedTuple):
     notes: tuple[str, ...] = ()
 
 
-def _digest(*parts: str) -> bytes:
-    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()[:12]
-
-
-def _program(one: readers.Reader) -> bytes:
-    """A program stays the same if its process or its pod is replaced."""
-    return _digest(one.server, one.role) if one.role else _digest(one.server, one.account, one.program)
-
-
-def _process(one: readers.Reader) -> bytes:
-    return _digest(_program(one).hex(), one.host, one.prefix)
-
-
-def _name(one: readers.Reader) -> str:
-    return wording.escape_line_breaks((one.role or one.program or "a program")[:NAME_CHARACTERS])
-
-
-def _describe(one: readers.Reader) -> str:
-    host = wording.escape_line_breaks(one.host[:NAME_CHARACTERS])
-    return f"{_name(one)} on {host}" if one.server else f"{_name(one)} on {host} (account {one.account})"
-
-
-def _list(witnesses: Iterable[record.Witness]) -> str:
-    return wording.listing(f"{one.name} on {one.server}" if one.server else one.name for one in witnesses)
-
-
-def take_baseline(seen: Observation, is_concerned: Callable[[readers.Reader], bool]) -> Baseline:
-    """A job is no witness, because it ends by itself."""
-    alive = (one for one in seen.programs if one.state in _ALIVE and one.site not in seen.frozen)
-    programs = [one for one in alive if (one.role_health or not one.role) and is_concerned(one)]
-    unwell = [one for one in programs if one.state != readers.CURRENT or (one.role and one.ready_s is None)]
-    unconfirmed = {_process(one): one.site for one in unwell}
-    witnesses = {
-        _program(one): record.Witness(one.site, one.server, _name(one), _program(one))
-        for one in programs
-        if _process(one) not in unconfirmed
-    }
-    witnesses |= {
-        _process(one): record.Witness(one.site, one.server, _name(one), _process(one))
-        for one in unwell
-        if one.state in _FAILURES
-    }
-    healthy = {one.site for one in programs} - set(unconfirmed.values())
-    rejecting = set(unconfirmed.values()) - {one.site for one in unwell if one.state not in _FAILURES}
-    is_settled = not seen.incomplete and all(one.state != readers.WAITING or one.postponed for one in unwell)
-    return Baseline(list(witnesses.values()), unconfirmed, healthy, rejecting, is_settled)
-
-
-def _by_witness(stored: record.Record, seen: Observation) -> dict[record.Witness, list[readers.Reader]]:
-    unconfirmed, found = set(stored.unconfirmed), collections.defaultdict(list)
-    for one in seen.programs:
-        if one.state in _ALIVE:
-            found[process if (process := _process(one)) in unconfirmed else _program(one)].append(one)
-    return {witness: found[witness.digest] for witness in stored.witnesses}
-
-
-def find_veto(stored: record.Record, seen: Observation) -> Verdict | None:
-    """Return the failure of a witness with a veto, in any stage so far."""
-    unconfirmed = set(stored.unconfirmed)
-    found = _by_witness(stored, seen)
-    programs = [one for witness, own in found.items() if witness.digest not in unconfirmed for one in own]
-    if rejection := _find_rejection(programs):
-        return rejection
-    crashed = next((one for one in programs if one.role_health == role.Health.FAILED), None)
-    return None if crashed is None else Verdict(Kind.FAIL, f"the role {_describe(crashed)} has failed")
-
-
-def _find_rejection(programs: Sequence[readers.Reader]) -> Verdict | None:
-    for state, opening in ((readers.REJECTED, "rejected by"), (readers.CALLBACK_FAILED, "on_change has failed in")):
-        if failed := [one for one in programs if one.state == state]:
-            first = failed[0]
-            reason = first.reason if state == readers.REJECTED else first.callback_error
-            more = len({_describe(one) for one in failed}) - 1
-            others = f" and {wording.count(more, 'other program')}" if more else ""
-            return Verdict(Kind.FAIL, f"{opening} {_describe(first)}{others}", reason)
-    return None
-
-
-class _Wait(enum.Enum):
-    """Why a witness has not passed, from the most serious cause to the least."""
+class Standing(enum.Enum):
+    """What a stage would wait for from a witness, from the most serious cause to the least."""
 
     REJECTING = "an acceptance by {} (the previous values were rejected too)"
     OFFLINE = "{} (offline)"
+    FROZEN = "{} (frozen)"
+    SUSPECT = "a stable run of {}, which has failed once"
     MISSING = "a report from {}"
     UNREADY = "the readiness of {}"
     UNANSWERED = "an answer from {}"
+    QUEUED = "the turn of {}"
     POSTPONED = "the postponed restart of {}"
-    RESTARTED = f"a stable run of {{}} (at least {AFTER_RESTART_S:g}s after a restart)"
+    RESTARTED = f"a stable run of {{}} (at least {limits.PROBATION_S:g}s after a restart)"
     ACCEPTED = "the end of the stage time"
+    PASSED = ""
 
 
-_UNPROVEN: Final = frozenset({_Wait.UNREADY, _Wait.UNANSWERED, _Wait.RESTARTED})
+_RANKS: Final = {one: rank for rank, one in enumerate(Standing)}
+_Standings = Mapping[record.Witness, Standing]
+_Programs = Mapping[bytes, list[readers.Reader]]
 
 
-class Watch:
-    """Follows one stage whose sites have been given the change. A new leader starts again."""
+class StageJudge:
+    """Follows one stage, and judges all witnesses so far. Before the stage is delivered, those are the witnesses of the
+    earlier stages. A new leader starts again.
+    """
 
-    def __init__(self, stored: record.Record, now: float, delivered_at: float) -> None:
-        """`delivered_at` is minus infinity if the time is unknown. Every recent start then counts as a restart."""
-        self._record, self._began_at, self._delivered_at = stored, now, delivered_at
-        self._stage_s, self._is_last = stored.change.stage_s, stored.change.is_in_last_stage
-        self._sites = set(stored.change.stages[stored.change.stage - 1].sites)
+    def __init__(self, stored: record.Record, now: float, wall: float) -> None:
+        change = self._change = stored.change
+        self._witnesses, self._roles = stored.witnesses, frozenset(stored.roles)
+        self._unconfirmed, self._restless = frozenset(stored.unconfirmed), frozenset(stored.restless)
+        self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
+        self._is_last, self._began_at = change.is_written, now
+        stages = change.stages[: change.stage - (not change.is_delivered)]
+        self._delivered_at = {
+            site: now - wall + (one.delivered or change.started)
+            for number, one in enumerate(stages, 1)
+            for site in (*one.sites, *[record.CLIENTS] * (number == len(change.stages)))
+        }
+        self._own_sites = {*stages[-1].sites, *[record.CLIENTS] * self._is_last} if change.is_delivered else set()
+        self._stage_s = change.stage_s if change.is_delivered else 0.0
         self._deadline = now + self._stage_s + GRACE_S
-        self._accepted_at: dict[record.Witness, float] = {}
+        self._extensions_s: dict[Standing, float] = {}
+        self._accepted_at: dict[object, float] = {}
+        self._queued: dict[object, bool] = {}
+        """For each replica that has waited for a turn, whether it has finished the turn."""
+        self._listed_at = math.inf
+        """When the list of clients was first complete. Processes that report later do not delay the stage."""
+        self._suspects: set[record.Witness] | None = None
+        """In the last stage, the suspects at the moment when all other witnesses had first passed."""
 
-    def observe(self, seen: Observation, now: float) -> Verdict:
-        if veto := find_veto(self._record, seen):
+    def observe(self, seen: observations.Observation, now: float) -> Verdict:
+        programs = self._group(seen)
+        if veto := self._find_veto(programs, now):
             return veto
-        found = _by_witness(self._record, seen)
-        waits = self._group_by_wait(found, seen, now)
-        passed = waits.pop(None, [])
-        if _Wait.POSTPONED in waits:
-            self._deadline = now + self._stage_s + GRACE_S
-        unknown = {one: waits.pop(one, []) for one in (_Wait.REJECTING, _Wait.OFFLINE, _Wait.MISSING) if self._is_last}
-        is_late = now >= self._deadline
-        if first := next((one for one in _Wait if one in waits), None):
-            text = first.value.format(_list(waits[first]))
-            if is_late and first is not _Wait.ACCEPTED:
-                rejection = _find_rejection(found[waits[first][0]])
-                return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", rejection.reason if rejection else "")
-            return Verdict(Kind.WAIT, text)
-        if self._is_last and seen.incomplete and not is_late:
-            return Verdict(Kind.WAIT, f"the reports of {wording.listing(one or 'clients' for one in seen.incomplete)}")
-        if seen.requested_at < self._began_at + self._stage_s:
-            return Verdict(Kind.WAIT, _Wait.ACCEPTED.value)
-        assert passed or self._is_last, "an early stage begins only with witnesses"
-        notes = self._name_gaps(seen, unknown.get(_Wait.MISSING, []))
-        if self._is_last and (late := _find_rejection([one for one in seen.programs if one.site not in seen.frozen])):
-            return late._replace(kind=Kind.STAY, notes=(self._summarise(passed, seen), *notes) if passed else notes)
-        return Verdict(Kind.PASS, self._summarise(passed, seen), notes=notes)
+        if not seen.lacks_clients:
+            self._listed_at = min(self._listed_at, now)
+        roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
+        removed = self._roles - roles - programs.keys()
+        standings = {
+            one: self._judge_witness(one, programs.get(one.digest, []), seen, now)
+            for one in self._witnesses
+            if one.digest not in removed
+        }
+        self._extend_deadline(standings, programs, seen, now)
+        is_late = now >= self._deadline + sum(self._extensions_s.values())
+        if awaited := self._find_awaited(standings, is_late=is_late):
+            worst = min(awaited.values(), key=_RANKS.__getitem__)
+            own = [one for one, standing in awaited.items() if standing is worst]
+            text = worst.value.format(_list(own, programs))
+            if not is_late or worst is Standing.ACCEPTED:
+                return Verdict(Kind.WAIT, text)
+            reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
+            return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
+        return self._conclude(standings, programs, seen, is_late=is_late)
 
-    def _group_by_wait(
-        self, found: dict[record.Witness, list[readers.Reader]], seen: Observation, now: float
-    ) -> dict[_Wait | None, list[record.Witness]]:
-        """In the last stage, a witness without a veto neither suspends the deadline nor causes a timeout."""
-        waits, unconfirmed = collections.defaultdict(list), set(self._record.unconfirmed)
-        for witness, programs in found.items():
-            if witness.site not in seen.frozen if self._is_last else witness.site in self._sites:
-                wait = self._find_wait(witness, programs, seen, now)
-                is_over = wait is _Wait.POSTPONED or (now >= self._deadline and wait in _UNPROVEN)
-                is_only_named = is_over and self._is_last and witness.digest in unconfirmed
-                waits[_Wait.MISSING if is_only_named else wait].append(witness)
-        return waits
+    def _group(self, seen: observations.Observation) -> _Programs:
+        """Sort the processes by their digest in the record. Release 0.11.0 stores that of a role's name."""
+        programs = collections.defaultdict(list)
+        for one in seen.programs:
+            if one.site in self._delivered_at and not observations.is_job(one):
+                program = seen.identify_program(one)
+                keys = program, *[observations.digest(one.server, one.role)] * bool(one.role)
+                on_host = (observations.digest_on_host(key, one) for key in keys if self._unconfirmed)
+                programs[next(filter(self._known.__contains__, (*on_host, *keys)), program)].append(one)
+        return programs
 
-    def _find_wait(
-        self, witness: record.Witness, programs: list[readers.Reader], seen: Observation, now: float
-    ) -> _Wait | None:
-        if obstacle := _find_obstacle(witness, programs, seen):
-            self._accepted_at.pop(witness, None)
+    # --- going back ---------------------------------------------------------------------------------------------------
+
+    def _find_veto(self, programs: _Programs, now: float) -> Verdict | None:
+        trusted = {key: own for key, own in programs.items() if key not in self._unconfirmed}
+        voters = [one for key, own in trusted.items() for one in own if key in self._known or one.role]
+        if rejection := _find_rejection(voters):
+            return rejection
+        for key in trusted.keys() & (self._known | self._roles) - self._restless:
+            for one in trusted[key]:
+                pairs = itertools.pairwise(self._find_failures(one, now))
+                if any(second - first <= baselines.REPEAT_S for first, second in pairs):
+                    return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", one.reason)
+                if one.role_health == role.Health.FAILED:
+                    return Verdict(Kind.FAIL, f"the role {observations.describe(one)} has failed")
+        return None
+
+    def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
+        """Return the times of a program's failures since its site has got the change."""
+        return sorted(now - age_s for age_s in one.failed_ago_s if now - age_s >= self._delivered_at[one.site])
+
+    # --- standings ----------------------------------------------------------------------------------------------------
+
+    def _judge_witness(
+        self, witness: record.Witness, processes: list[readers.Reader], seen: observations.Observation, now: float
+    ) -> Standing:
+        """A program passes when each of its processes from before the stage has passed or left, and one has passed."""
+        if witness.server in seen.offline:
+            return Standing.OFFLINE
+        own = [(one, self._judge_process(one, seen, now)) for one in processes if one.state in observations.REPORTING]
+        best = max((standing for _, standing in own), key=_RANKS.__getitem__, default=Standing.MISSING)
+        earlier = (
+            standing
+            for one, standing in own
+            if one.role or standing is Standing.REJECTING or now - one.running_s <= self._listed_at
+        )
+        standings = [best, *earlier]
+        if witness.digest not in self._restless and any(self._is_suspect(one, best, now) for one in processes):
+            standings.append(Standing.SUSPECT)
+        worst = min(standings, key=_RANKS.__getitem__)
+        return Standing.FROZEN if witness.site in seen.frozen and worst is not Standing.PASSED else worst
+
+    def _is_suspect(self, one: readers.Reader, best: Standing, now: float) -> bool:
+        """If the process that has failed has no successor, the other processes of its program can take its place."""
+        if not (failures := self._find_failures(one, now)):
+            return False
+        if now - failures[-1] < (needed_s := max(SUSPECT_S, self._change.stage_s)):
+            return True
+        return _find_uptime_s(one) < needed_s if one.state in observations.REPORTING else best is Standing.MISSING
+
+    def _judge_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Standing:
+        if obstacle := _find_obstacle(one):
             return obstacle
-        accepted_s = seen.requested_at - self._accepted_at.setdefault(witness, now)
-        after_restart_s = max(self._stage_s, AFTER_RESTART_S)
-        up_s = max(one.running_s if one.ready_s is None else one.ready_s for one in programs)
-        if witness.server and up_s < min(seen.requested_at - self._delivered_at, after_restart_s):
-            return _Wait.RESTARTED
-        needed_s = after_restart_s if any(one.restarts for one in programs) else self._stage_s
-        return _Wait.ACCEPTED if accepted_s < needed_s else None
+        unseen_s, is_own = one.age_s if one.is_unobserved and not one.role else 0.0, one.site in self._own_sites
+        key = seen.identify_program(one) if one.role else _identify(one)
+        accepted_s = seen.requested_at - unseen_s - self._accepted_at.setdefault(key, now - unseen_s)
+        after_restart_s = max(self._stage_s, limits.PROBATION_S)
+        up_s = _find_uptime_s(one)
+        if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
+            return Standing.RESTARTED
+        needed_s = after_restart_s if one.restarts else self._stage_s
+        return Standing.ACCEPTED if is_own and accepted_s < needed_s else Standing.PASSED
 
-    def _summarise(self, passed: list[record.Witness], seen: Observation) -> str:
+    def _extend_deadline(
+        self, standings: _Standings, programs: _Programs, seen: observations.Observation, now: float
+    ) -> None:
+        for witness, standing in standings.items():
+            own = programs.get(witness.digest, [])
+            if standing is Standing.SUSPECT:
+                self._extensions_s[standing] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
+            elif standing is Standing.POSTPONED:
+                give_up_s = max(seen.role_of(one).give_up_s for one in own)
+                self._extensions_s[standing] = max(give_up_s, self._extensions_s.get(standing, 0.0))
+            for one in own:
+                if one.awaits_turn and now - one.running_s <= self._listed_at:
+                    self._queued.setdefault(_identify(one), False)
+                elif one.state == readers.CURRENT and self._queued.get(_identify(one)) is False:
+                    self._queued[_identify(one)], self._deadline = True, now + self._stage_s + GRACE_S
+
+    # --- the table ----------------------------------------------------------------------------------------------------
+
+    def _find_awaited(self, standings: _Standings, *, is_late: bool) -> _Standings:
+        """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
+        proven = {one.site for one, standing in standings.items() if standing is Standing.PASSED}
+        awaited = {one: own for one, own in standings.items() if self._must_wait(one, own, proven, is_late=is_late)}
+        if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Standing.SUSPECT}:
+            self._suspects = set(awaited)
+        return {one: own for one, own in awaited.items() if self._suspects is None or one in self._suspects}
+
+    def _must_wait(self, witness: record.Witness, standing: Standing, proven: set[str], *, is_late: bool) -> bool:
+        """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
+        is_absent, is_restless = standing in {Standing.OFFLINE, Standing.FROZEN}, witness.digest in self._restless
+        if standing is Standing.PASSED:
+            return False
+        if not self._is_last:
+            if witness.site not in self._own_sites:  # the witness has passed its own stage
+                return not (is_absent or is_restless)
+            return not (is_restless and witness.site in proven)
+        has_veto = witness.digest not in self._unconfirmed
+        if is_absent or standing is Standing.REJECTING:
+            return False
+        if standing is Standing.MISSING:
+            return has_veto and not is_restless and not proven
+        if is_restless:
+            return standing is Standing.ACCEPTED
+        return not is_late or (has_veto and standing is not Standing.POSTPONED)
+
+    # --- the end of a stage -------------------------------------------------------------------------------------------
+
+    def _conclude(
+        self, standings: _Standings, programs: _Programs, seen: observations.Observation, *, is_late: bool
+    ) -> Verdict:
+        """Decide about a stage that waits for no witness."""
+        own = (one for one in standings if self._is_last or one.site in self._own_sites)
+        passed = [one for one in own if standings[one] is Standing.PASSED]
+        if not self._is_last and (unproven := self._own_sites - {one.site for one in passed}):
+            text = f"a program at {wording.listing(sorted(unproven))}"
+            return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}") if is_late else Verdict(Kind.WAIT, text)
+        if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
+            return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
+        if seen.requested_at < self._began_at + self._stage_s:
+            return Verdict(Kind.WAIT, Standing.ACCEPTED.value)
+        summary, notes = self._summarise(passed, seen), self._name_gaps(standings, programs, seen)
+        if self._is_last and (late := _find_rejection([one for one in seen.programs if one.site not in seen.frozen])):
+            return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
+        return Verdict(Kind.PASS, summary, notes=notes)
+
+    def _summarise(self, passed: list[record.Witness], seen: observations.Observation) -> str:
         if not passed:
-            count = sum(one.state == readers.CURRENT for one in seen.programs)
-            text = f"{wording.count(count, 'program')} {'uses' if count == 1 else 'use'} the current settings"
+            count = sum(one.state == readers.CURRENT and one.site not in seen.invalid_sites for one in seen.programs)
+            text = f"{count} {'process uses' if count == 1 else 'processes use'} the current settings"
             return text if count else "no program has confirmed the change"
         sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
         place = f" at {wording.count(len(sites), 'site')}" if sites else ""
@@ -242,32 +270,66 @@ class Watch:
             f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
         )
 
-    def _name_gaps(self, seen: Observation, unheard: list[record.Witness]) -> tuple[str, ...]:
-        failed = [one for one in seen.programs if one.state in _FAILURES]
-        ignored = sorted({_describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
+    def _name_gaps(self, standings: _Standings, programs: _Programs, seen: observations.Observation) -> tuple[str, ...]:
+        def name(*wanted: Standing) -> list[str]:
+            own = (one for one in standings if standings[one] in wanted and one.digest not in self._restless)
+            return [_list([one], programs) for one in own]
+
+        failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
+        ignored = sorted({observations.describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
         gaps = {"ignored the rejection by {}, which had not confirmed the previous values": ignored}
         if self._is_last:
-            sites = set(self._record.change.reached_sites)
-            quiet = sites - {one.site for one in self._record.witnesses} - set(seen.frozen)
+            sites = set(self._change.reached_sites)
+            quiet = sites - {one.site for one in standings} - {*seen.frozen, *seen.invalid_sites}
             quiet -= {one.site for one in seen.programs if one.state == readers.CURRENT}
+            unproven = Standing.UNREADY, Standing.UNANSWERED, Standing.QUEUED, Standing.RESTARTED, Standing.ACCEPTED
             gaps |= {
                 "offline, and will get the change after reconnecting: {}": sorted(seen.offline),
                 "frozen, so not awaited: {}": sorted(sites.intersection(seen.frozen)),
+                "invalid, and keeping their old values: {}": sorted(seen.invalid_sites),
                 "no program has confirmed at {}": sorted(quiet),
-                "no confirmation from {}": [_list([one]) for one in unheard],
+                "no confirmation from {}": name(Standing.MISSING, *unproven),
+                "still running with the old values, because the restart is postponed: {}": name(Standing.POSTPONED),
+                "failed once near the end of the stage, and not awaited: {}": name(Standing.SUSPECT),
+                "restarted often before the change, so only a rejection would have counted: {}": [
+                    _list([one], programs) for one in standings if one.digest in self._restless
+                ],
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
 
 
-def _find_obstacle(witness: record.Witness, programs: list[readers.Reader], seen: Observation) -> _Wait | None:
-    if witness.server in seen.offline:
-        return _Wait.OFFLINE
-    if not programs:
-        return _Wait.MISSING
-    if any(one.state in _FAILURES for one in programs):
-        return _Wait.REJECTING
-    if any(one.state == readers.WAITING and one.postponed for one in programs):
-        return _Wait.POSTPONED
-    if any(one.state == readers.DOWN or (one.role and one.ready_s is None) for one in programs):
-        return _Wait.UNREADY
-    return _Wait.UNANSWERED if any(one.state == readers.WAITING for one in programs) else None
+def _identify(one: readers.Reader) -> object:
+    return one.server, one.account, one.host, one.prefix, one.pid, one.role or one.program
+
+
+def _find_uptime_s(one: readers.Reader) -> float:
+    return (one.ready_s or 0.0) if one.role else one.running_s
+
+
+def _find_obstacle(one: readers.Reader) -> Standing | None:
+    """Return what keeps a process from running with the change."""
+    if one.state in observations.REJECTIONS:
+        return Standing.REJECTING
+    if one.state == readers.WAITING and (one.awaits_turn or one.postponed):
+        return Standing.QUEUED if one.awaits_turn else Standing.POSTPONED
+    if one.state == readers.DOWN or (one.role and one.ready_s is None):
+        return Standing.UNREADY
+    return Standing.UNANSWERED if one.state == readers.WAITING else None
+
+
+def _list(witnesses: Iterable[record.Witness], programs: _Programs) -> str:
+    """A role may have been renamed since it became a witness."""
+    names = ((one, next(map(observations.format_name, programs.get(one.digest, ())), one.name)) for one in witnesses)
+    return wording.listing(f"{name} on {one.server}" if one.server else name for one, name in names)
+
+
+def _find_rejection(programs: Sequence[readers.Reader]) -> Verdict | None:
+    for state, opening in ((readers.REJECTED, "rejected by"), (readers.CALLBACK_FAILED, "on_change has failed in")):
+        if failed := [one for one in programs if one.state == state]:
+            failed = [one for one in failed if not one.awaits_turn] or failed  # the others have not tried the values
+            first = failed[0]
+            reason = first.reason if state == readers.REJECTED else first.callback_error
+            more = len({observations.describe(one) for one in failed}) - 1
+            others = f" and {wording.count(more, 'other program')}" if more else ""
+            return Verdict(Kind.FAIL, f"{opening} {observations.describe(first)}{others}", reason)
+    return None

@@ -2,27 +2,24 @@
 so that a slow site never delays an urgent fix.
 """
 
-import math
+from collections.abc import Collection
 from typing import Final
 
 import anyio
-import msgspec
 
 from coordinator.config import upward_keys
 from coordinator.host import logs
-from coordinator.mic.keyspace.stages import record, selection, verdicts
+from coordinator.mic.keyspace.stages import observations, record, starts, verdicts
 from coordinator.mic.kv import site_changes
 from coordinator.mic.request import context
 from coordinator.mic.settings.staged import steps, surveys
 from tiercast import errors
 from tiercast.api import staged_changes
-from tiercast.common import wording
 
 POLL_S: Final = 0.5  # between two rounds of requests to the servers of a stage
 SERVERS_PER_S: Final = 200  # a larger stage is asked less often
 WRITES_S: Final = 0.1  # between two checks for other writes, which need no I/O while there are none
 PROBLEM_S: Final = 1.0  # the same, for a change that has ended
-SETTLE_S: Final = 35.0  # for the programs to confirm the previous values; after a failover, they need 30 s
 
 _LOG = logs.Log("mic")
 
@@ -30,10 +27,12 @@ _LOG = logs.Log("mic")
 class _Run:
     """What this leader knows about one version of a record."""
 
-    def __init__(self, stored: record.Stored, now: float, delivered_at: float = -math.inf) -> None:
-        self.stored, self.began_at = stored, now
-        self.watch = verdicts.Watch(stored.record, now, delivered_at) if stored.change.is_delivered else None
-        self.differences: selection.Differences | None = None
+    def __init__(self, stored: record.Stored, now: float, wall: float) -> None:
+        self.stored = stored
+        self.judge = verdicts.StageJudge(stored.record, now, wall) if stored.change.is_delivered else None
+        self.start: starts.StageStart | None = None
+        self.invalid_sites: Collection[str] = ()
+        """The sites that would keep their old values."""
 
 
 class _Progress:
@@ -103,7 +102,7 @@ async def follow_programs(ctx: context.RequestContext) -> float | None:
     async with anyio.create_task_group() as tasks:
         for folder, stored in running.items():
             if folder not in runs or runs[folder].stored.revision != stored.revision:
-                runs[folder] = _Run(stored, ctx.clock.monotonic())
+                runs[folder] = _Run(stored, ctx.clock.monotonic(), ctx.clock.wall())
             runs[folder].stored = stored  # all records are read again if another folder becomes owned
             tasks.start_soon(_try_to_advance, ctx, folder, runs[folder])
     sites = {site for one in running.values() for site in one.change.reached_sites}
@@ -114,18 +113,22 @@ async def follow_programs(ctx: context.RequestContext) -> float | None:
 async def _try_to_advance(ctx: context.RequestContext, folder: bytes, run: _Run) -> None:
     try:
         try:
-            await (_watch(ctx, run, run.watch) if run.watch else _prepare(ctx, run))
+            await (_watch(ctx, run, run.judge) if run.judge else _prepare(ctx, run))
         except steps.REFUSALS as error:
             await _conclude(ctx, run, verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message))
     except errors.TiercastError as error:
         _LOG.warning("cannot advance a staged change", folder=upward_keys.format_key(folder), reason=error.message)
 
 
-async def _watch(ctx: context.RequestContext, run: _Run, watch: verdicts.Watch) -> None:
+async def _observe(ctx: context.RequestContext, run: _Run, sites: list[str]) -> observations.Observation:
     change = run.stored.change
-    sites = [*change.reached_sites, *[""] * change.is_in_last_stage]
-    seen = await surveys.observe(ctx, change.prefix, run.stored.revision, sites)
-    await _conclude(ctx, run, watch.observe(seen, ctx.clock.monotonic()))
+    asked = surveys.Question(change.prefix, run.stored.revision, sites, includes_clients=change.is_in_last_stage)
+    return await surveys.observe(ctx, asked)
+
+
+async def _watch(ctx: context.RequestContext, run: _Run, judge: verdicts.StageJudge) -> None:
+    seen = await _observe(ctx, run, run.stored.change.reached_sites)
+    await _conclude(ctx, run, judge.observe(seen, ctx.clock.monotonic()))
 
 
 async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Verdict) -> None:
@@ -150,46 +153,17 @@ async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Ve
 
 async def _prepare(ctx: context.RequestContext, run: _Run) -> None:
     """Find the witnesses of the next stage, and then begin it."""
-    own, change = run.stored.record, run.stored.change
-    if run.differences is None:
+    own, change, clock = run.stored.record, run.stored.change, ctx.clock
+    if run.start is None:
         async with steps.hold(ctx, change.prefix.encode()) as held:
             if held.stored is None or held.stored.revision != run.stored.revision or held.find_ending():
                 return None
-            candidate = await steps.evaluate(ctx, change.prefix.encode(), own.new)
-        run.differences = await surveys.find_differences(candidate.outcome)
-    sites = {*change.stages[change.stage - 1].sites, *[""] * change.is_in_last_stage}
-    seen = await surveys.observe(ctx, change.prefix, run.stored.revision, [*change.reached_sites, *sites])
-    if veto := verdicts.find_veto(own, seen):
-        return await _conclude(ctx, run, veto)
-    if "" in surveys.frozen_sites(ctx):
-        run.began_at = ctx.clock.monotonic()
-        return await _conclude(ctx, run, verdicts.Verdict(verdicts.Kind.WAIT, "the end of the freeze"))
-    baseline = surveys.take_baseline(
-        seen, change.prefix, {site: run.differences.get(site, frozenset()) for site in sites}
-    )
-    ready = baseline.healthy if baseline.healthy and change.stage > 1 else baseline.healthy | baseline.rejecting
-    unready, waited_s = set() if change.is_in_last_stage else sites - ready, ctx.clock.monotonic() - run.began_at
-    is_blocked = bool(unready) and (change.stage == 1 or unready == sites)  # each first site may have its own values
-    if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):
-        text = f"healthy programs at {wording.listing(sorted(unready))}" if unready else "the programs' reports"
-        late = verdicts.Verdict(verdicts.Kind.TIME_OUT, f"timed out waiting for {text}")
-        is_late = is_blocked and waited_s >= verdicts.GRACE_S
-        return await _conclude(ctx, run, late if is_late else verdicts.Verdict(verdicts.Kind.WAIT, text))
-    return await _deliver(ctx, run, _with_witnesses(own, baseline, unready))
-
-
-def _with_witnesses(own: record.Record, baseline: verdicts.Baseline, unready: set[str]) -> record.Record:
-    """Add the witnesses of the current stage, and move its sites that cannot prove anything to the last stage."""
-    stages, left, replace = list(own.change.stages), dict(own.change.left_for_last), msgspec.structs.replace
-    if unready:
-        index, cause = own.change.stage - 1, "not ready when their stage began"
-        stages[index] = replace(stages[index], sites=tuple(sorted(set(stages[index].sites) - unready)))
-        stages[-1] = replace(stages[-1], sites=tuple(sorted({*stages[-1].sites, *unready})))
-        left[cause] = tuple(sorted({*left.get(cause, ()), *unready}))
-    witnesses = (*own.witnesses, *(one for one in baseline.witnesses if one.site not in unready))
-    unconfirmed = (*own.unconfirmed, *sorted(one for one, site in baseline.unconfirmed.items() if site not in unready))
-    own = replace(own, witnesses=witnesses, unconfirmed=unconfirmed)
-    return own.with_change(stages=tuple(stages), left_for_last=left)
+            outcome = (await steps.evaluate(ctx, change.prefix.encode(), own.new)).outcome
+        run.start = starts.StageStart(own, await surveys.find_differences(outcome), clock.monotonic(), clock.wall())
+        run.invalid_sites = outcome.table.invalid_sites
+    seen = await _observe(ctx, run, [*change.reached_sites, *change.stages[change.stage - 1].sites])
+    step = run.start.observe(seen._replace(invalid_sites=run.invalid_sites), clock.monotonic(), clock.wall())
+    return await (_deliver(ctx, run, step) if isinstance(step, record.Record) else _conclude(ctx, run, step))
 
 
 async def _deliver(ctx: context.RequestContext, run: _Run, new: record.Record) -> None:
@@ -197,12 +171,10 @@ async def _deliver(ctx: context.RequestContext, run: _Run, new: record.Record) -
     async with steps.hold(ctx, folder) as held:
         if held.stored is None or held.stored.revision != run.stored.revision or held.find_ending():
             return
-        candidate, now = await steps.evaluate(ctx, folder, new.new), ctx.clock.monotonic()
+        candidate = await steps.evaluate(ctx, folder, new.new)
         outcome = candidate.outcome
         if not new.change.is_in_last_stage:
             sites = new.change.stages[new.change.stage - 1].sites
             if not outcome.audience.sites.keys() >= set(sites) or set(outcome.table.invalid_sites) & set(sites):
                 raise errors.RefusedError("the document has changed a site of the next stage")
         await held.deliver(new, candidate)
-        if stored := steps.keyspace(ctx).owned.staged.get(folder):
-            ctx.component(_Progress).runs[folder] = _Run(stored, ctx.clock.monotonic(), now)

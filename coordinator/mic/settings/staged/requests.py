@@ -1,28 +1,24 @@
 """Handles the requests that plan, start, read and abort a staged change of settings."""
 
-import collections
 import hashlib
-from collections.abc import Collection
 from typing import Final
 
 import anyio.to_thread
 import msgspec
 
 from coordinator import features
-from coordinator.config import rollout_settings, topology, upward_keys
+from coordinator.config import rollout_settings, upward_keys
 from coordinator.config.rules import versions
 from coordinator.mic.keyspace import key_access
-from coordinator.mic.keyspace.sites import evaluation, sections
-from coordinator.mic.keyspace.stages import inverse, record, selection
+from coordinator.mic.keyspace.sites import sections
+from coordinator.mic.keyspace.stages import inverse, record
 from coordinator.mic.kv import guarded, operations, site_changes
 from coordinator.mic.request import context, installed_versions
-from coordinator.mic.settings.staged import steps, surveys
-from coordinator.mic.state import keys
+from coordinator.mic.settings.staged import planning, steps, surveys
 from tiercast import errors
 from tiercast.api import base, staged_changes
-from tiercast.common import limits, wording
+from tiercast.common import limits
 
-SURVEY_S: Final = 15.0  # for programs that are just taking the previous change, and for a restarted agent
 _PLAIN: Final = "nothing was written; apply the change without --stages and --auto-revert"
 
 
@@ -71,7 +67,7 @@ async def _plan(
     if schema is None or not await _is_unchanged(ctx, request, current.base):
         return None
     outcome = (await steps.evaluate(ctx, folder, content)).outcome
-    if "" in surveys.frozen_sites(ctx):
+    if surveys.is_system_frozen(ctx):
         hint = "wait until the freeze ends, or apply an urgent fix without --stages and --auto-revert"
         raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
     await anyio.to_thread.run_sync(site_changes.record_writes, outcome)  # fails now if the table would be too large
@@ -86,10 +82,8 @@ async def _plan(
             f"{limits.KV_STAGED_BYTES})",
             hint="nothing was written; split the change",
         )
-    stages, left = await _choose_stages(ctx, request.stages, outcome)
-    change = staged_changes.Change(
-        prefix=folder.decode(), author=caller.name, stages=stages, stage_s=request.stage_s, left_for_last=left
-    )
+    change = staged_changes.Change(prefix=folder.decode(), author=caller.name, stage_s=request.stage_s)
+    change = await planning.add_stages(ctx, change, request, outcome)
     return record.Record(change, ctx.state.version.generation, 0, False, digest, content, old)
 
 
@@ -168,59 +162,6 @@ async def _is_unchanged(ctx: context.RequestContext, request: staged_changes.New
     if any(one.revision != (entry.mod_revision if entry else 0) for one, entry in entries):
         return False
     return await guarded.is_unchanged(steps.keyspace(ctx), stored.folder, request.folder)
-
-
-async def _choose_stages(
-    ctx: context.RequestContext, selectors: tuple[str, ...], outcome: evaluation.Outcome
-) -> tuple[tuple[staged_changes.Stage, ...], dict[str, tuple[str, ...]]]:
-    """Return the stages, and the sites that are left for the last one."""
-    differences = {site: own for site, own in (await surveys.find_differences(outcome)).items() if site}
-    has_early_stage = any(one != rollout_settings.REST for one in selectors)
-    document, matches = ctx.state.document, {str(site): {f"site:{site}"} for site in outcome.audience.sites}
-    for server, site in topology.site_by_server(document).items() if has_early_stage else ():
-        labels = rollout_settings.server_labels(document, server, site)
-        matches.get(site, set()).update(rollout_settings.matching_stages(server, site, labels))
-    selection.choose(selectors, matches, {}, ())  # reports a typo before any server is asked
-    left = await _find_ineligible(ctx, outcome, differences) if has_early_stage and differences else {}
-    eligible = differences.keys() - {site for own in left.values() for site in own}
-    if left and not eligible:
-        causes = "; ".join(f"{cause}: {wording.listing(own)}" for cause, own in left.items())
-        raise errors.RefusedError(
-            f"no site whose values change can try the change first ({causes})",
-            hint="nothing was written; wait for these sites, or use --auto-revert instead of --stages",
-        )
-    stages = await anyio.to_thread.run_sync(selection.choose, selectors, matches, differences, eligible)
-    untried = await anyio.to_thread.run_sync(selection.find_untried, stages, differences)
-    return stages, left | ({"with values that no earlier stage tries": untried} if untried else {})
-
-
-async def _find_ineligible(
-    ctx: context.RequestContext, outcome: evaluation.Outcome, differences: selection.Differences
-) -> dict[str, tuple[str, ...]]:
-    """The sites of a running change count as healthy, because they return to the folder's values first. Sites that
-    reject the present values qualify only if no healthy site does, so that a broken program holds up no other change.
-    """
-    folder = outcome.after.base.folder
-    stored = steps.keyspace(ctx).owned.staged.get(folder)
-    pilots = {one.site for one in stored.record.witnesses} if stored and not stored.change.is_written else set()
-    revision = (await ctx.store.scan(keys.LEASE, limit=1)).revision
-    seen = await surveys.observe(ctx, folder.decode(), revision, differences.keys() - pilots, SURVEY_S)
-    baseline = surveys.take_baseline(seen, folder.decode(), differences)
-    online = {one.site for one in ctx.convergence.targets.values() if one.name not in seen.offline}
-    causes: dict[str, Collection[str]] = {
-        "frozen": seen.frozen,
-        "invalid": outcome.table.invalid_sites,
-        "offline": differences.keys() - online,
-        "not healthy": set(baseline.unconfirmed.values()) - baseline.rejecting,
-        "without a reporting program": differences.keys() - {one.site for one in baseline.witnesses} - pilots,
-    }
-    if differences.keys() - baseline.rejecting - set[str]().union(*causes.values()):
-        causes["not healthy"] = set(baseline.unconfirmed.values())
-    left = collections.defaultdict(list)
-    for site in sorted(differences):
-        if cause := next((cause for cause, own in causes.items() if site in own), ""):
-            left[cause].append(site)
-    return {cause: tuple(own) for cause, own in left.items()}
 
 
 async def _find_folder(access: operations.Access, prefix: str, *, writes: bool) -> bytes:

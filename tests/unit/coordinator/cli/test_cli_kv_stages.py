@@ -106,6 +106,24 @@ async def test_the_sites_whose_values_no_early_stage_can_try_are_named(world):
     assert "left for the last stage (with values that no earlier stage tries): b3, b4" in done.out.splitlines()
 
 
+async def test_a_replaced_pilot_is_named_and_require_pilot_writes_nothing(world):
+    world.offline = {"b1"}
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run")
+    assert done.out.splitlines()[2:4] == [
+        "stage 1 of 3 (site:b1, 0s): no site",
+        "added to stage 1, to try values that would otherwise be untried: 1 site (b3)",
+    ]
+    assert (
+        "warning: no site of the stage site:b1 can try the change (offline: b1); b3 will try it instead" in done.stderr
+    )
+    for stages in ("site:b1,rest", "site:b3,site:b1,rest"):
+        done = await world.kv_apply(HELLO, SECTIONS, "--stages", stages, "--require-pilot")
+        assert (done.exit, "offline: b1" in done.stderr, world.change) == (4, True, None)
+    assert (await world.kv_apply(HELLO, SECTIONS, "--stages", "1,rest", "--require-pilot")).exit == 64
+    world.offline = set()
+    assert (await world.kv_apply(HELLO, SECTIONS, *STAGES, "--require-pilot")).exit == 0
+
+
 async def test_a_reader_sees_the_stages_and_can_neither_start_nor_abort(world):
     world.offline, world.user = {"b1"}, await world.account("ci", "kv:/kv/till/:r")
     done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run", "-o", "json")

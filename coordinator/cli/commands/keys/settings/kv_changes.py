@@ -121,6 +121,7 @@ class Review:
     stages: str | None = None
     stage_s: float | None = None
     auto_revert: bool = False
+    require_pilot: bool = False
 
     @property
     def is_staged(self) -> bool:
@@ -134,6 +135,8 @@ class Review:
         if self.stage_s is not None and not self.is_staged:
             raise errors.UsageError("--stage-time requires --stages or --auto-revert")
         rollout_settings.check_stages(self.stage_list)
+        if self.require_pilot and not any(one.startswith(("site:", "label:")) for one in self.stage_list):
+            raise errors.UsageError("--require-pilot requires --stages with a stage site:NAME or label:KEY=VALUE")
         if self.min_programs and self.wait_s is None:
             raise errors.UsageError("--min-programs requires --wait")
 
@@ -159,6 +162,11 @@ review_options: Final = options.combine(
         metavar="1,10%,rest",
         help="In an owned, published folder, give the change to a few sites first, and go back if a program rejects "
         "it. A stage is a number or a share of the sites, site:NAME, label:KEY=VALUE or rest.",
+    ),
+    click.option(
+        "--require-pilot",
+        is_flag=True,
+        help="Exit with code 4 if no site of a site: or label: stage can try the change, instead of taking another.",
     ),
     click.option(
         "--stage-time",
@@ -291,6 +299,8 @@ def _stage(
     change = _write(console, plan, make_plan, functools.partial(_submit, console, review, is_dry_run=is_dry_run))
     if is_dry_run or review.yes:
         (console.say if review.form == "plain" else console.message)("\n".join(kv_stages.describe_stages(change)))
+        for warning in change.warnings:
+            console.message(f"warning: {warning}")
     return change
 
 
@@ -397,6 +407,7 @@ def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run:
         "sections": plan.sections_change,
         "stages": review.stage_list,
         "stage_s": review.stage_s,
+        "require_pilot": review.require_pilot or None,
     }
     given = {name: value for name, value in request.items() if value is not None}
     return kv_stages.submit(console, given, is_dry_run=is_dry_run)

@@ -1,7 +1,7 @@
 """Starts and follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
 
 import collections
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import click
@@ -86,11 +86,18 @@ def describe_stages(change: staged_changes.Change) -> Iterator[str]:
     """Yield the lines about who gets a change when."""
     time = durations.format_option(change.stage_s)
     for number, one in enumerate(change.stages, 1):
-        receivers = [f"{wording.count(len(one.sites), 'site')} ({wording.listing(one.sites)})"] if one.sites else []
+        chosen = [site for site in one.sites if site not in one.added]
+        receivers = [_list_sites(chosen)] if chosen else []
         receivers += ["the clients of the coordinator"] if number == len(change.stages) else []
-        yield f"stage {number} of {len(change.stages)} ({one.selector}, {time}): {' and '.join(receivers)}"
+        yield f"stage {number} of {len(change.stages)} ({one.selector}, {time}): {' and '.join(receivers) or 'no site'}"
+        if one.added:
+            yield f"added to stage {number}, to try values that would otherwise be untried: {_list_sites(one.added)}"
     for cause, sites in change.left_for_last.items():
         yield f"left for the last stage ({cause}): {wording.listing(sites)}"
+
+
+def _list_sites(sites: Sequence[str]) -> str:
+    return f"{wording.count(len(sites), 'site')} ({wording.listing(sites)})"
 
 
 def _describe_cause(change: staged_changes.Change) -> str:

@@ -1,38 +1,62 @@
-"""When a stage of a change of settings passes, waits or fails."""
+"""When a stage of a change of settings begins, passes, waits or fails."""
 
 import msgspec
 import pytest
 
-from coordinator.mic.keyspace.stages import record, verdicts
+from coordinator.mic.keyspace.stages import baselines, observations, record, selection, starts, verdicts
 from tiercast.api import readers, staged_changes
 
 WAIT, PASS, FAIL, TIME_OUT, STAY = verdicts.Kind
-STAGES = staged_changes.Stage(selector="1", sites=("b1",)), staged_changes.Stage(selector="rest")
+FOLDER, WALL = "/kv/till/", 1e9
 TILL = readers.Reader(
-    prefix="/kv/till/", host="b1-a", server="b1-a", site="b1", program="till", pid=1, state="current", running_s=999.0
+    prefix=FOLDER, host="b1-a", server="b1-a", site="b1", program="till", pid=1, state="current", running_s=9999.0
 )
-ROLE = msgspec.structs.replace(TILL, role="till", role_health="healthy", ready_s=999.0)
-POD = readers.Reader(prefix="/kv/till/", host="pod-1", program="shop", account="shop", pid=1, state="current")
+ROLE = msgspec.structs.replace(TILL, role="till", role_health="healthy", ready_s=9999.0)
+POD = readers.Reader(
+    prefix=FOLDER, host="pod-1", program="shop", account="shop", pid=1, state="current", running_s=9999.0
+)
+DIFFERENCES = {site: frozenset({selection.Difference(b"tax", b"7", "")}) for site in ("", "b1", "b2", "b3")}
+ROLES = {(f"b{number}-a", "till"): observations.Role("till", 600.0) for number in (1, 2, 3)}
 
 
 def changed(one, **fields):
     return msgspec.structs.replace(one, **fields)
 
 
+def at_site(site, one=ROLE, **fields):
+    return changed(one, site=site, server=f"{site}-a", host=f"{site}-a", **fields)
+
+
+def crashed(now, *times, one=ROLE):
+    """Return a program that has started again after each of its failures."""
+    up_s, ages = now - times[-1], tuple(now - at for at in times)
+    return changed(one, failed_ago_s=ages, running_s=up_s, ready_s=up_s if one.role else None)
+
+
 class Stage:
-    """A stage of 10 s that has begun at the time 0."""
+    """A stage of 10 s that begins at the time 0. `sites` has the sites of all stages so far."""
 
-    def __init__(self, *before, is_last=False):
-        baseline = verdicts.take_baseline(verdicts.Observation(0.0, before), lambda _program: True)
-        change = staged_changes.Change(prefix="/kv/till/", stages=STAGES, stage=1 + is_last, stage_s=10.0)
-        stored = record.Record(
-            change, 1, 0, False, witnesses=(*baseline.witnesses,), unconfirmed=(*baseline.unconfirmed,)
-        )
-        self._watch = verdicts.Watch(stored.with_change(is_delivered=True), 0.0, 0.0)
+    def __init__(self, *before, is_last=False, sites=("b1",), earlier=(), **servers):
+        stages = [staged_changes.Stage(selector="1", sites=tuple(one.split())) for one in sites]
+        stages += [staged_changes.Stage(selector="rest")] * (not is_last)
+        change = staged_changes.Change(prefix=FOLDER, stages=tuple(stages), stage=0, stage_s=10.0, earlier=earlier)
+        self.record, seen = record.Record(change, 1, 0, False), observations.Observation(0.0, before, **servers)
+        for number in range(1, len(sites) + 1):
+            self.record = self.record.with_change(stage=number, is_delivered=False)
+            start = starts.StageStart(self.record, DIFFERENCES, -starts.SETTLE_S, WALL - starts.SETTLE_S)
+            self.record = start.observe(seen, 0.0, WALL).with_change(is_delivered=True)
+        self.fail_over(0.0)
 
-    def at(self, now, *programs, **servers):
-        self.verdict = self._watch.observe(verdicts.Observation(now, programs, **servers), now)
+    def fail_over(self, now):
+        self._judge = verdicts.StageJudge(self.record, now, WALL + now)
+
+    def at(self, now, *programs, roles=ROLES, **servers):
+        self.verdict = self._judge.observe(observations.Observation(now, programs, roles=roles, **servers), now)
         return self.verdict.kind
+
+    @property
+    def notes(self):
+        return "\n".join(self.verdict.notes)
 
 
 def test_the_stage_time_counts_from_the_acceptance():
@@ -44,13 +68,23 @@ def test_the_stage_time_counts_from_the_acceptance():
 @pytest.mark.parametrize("programs", [(), (changed(TILL, state="silent"),), (changed(TILL, program="other"),)])
 @pytest.mark.parametrize("offline", [(), ("b1-a",)])
 def test_silence_times_out_in_an_early_stage_and_is_named_in_the_last(programs, offline):
-    early, last = Stage(TILL), Stage(TILL, is_last=True)
-    assert [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in (309, 310))] == [
-        WAIT,
-        WAIT,
-        TIME_OUT,
-    ]
-    assert (last.at(10, *programs, offline=offline), "b1-a" in last.verdict.notes[0]) == (PASS, True)
+    early, last = Stage(TILL), Stage(TILL, POD, is_last=True)
+    kinds = [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in (309, 310))]
+    assert kinds == [WAIT, WAIT, TIME_OUT]
+    assert [last.at(now, POD, *programs, offline=offline) for now in (0, 10)] == [WAIT, PASS]
+    assert "b1-a" in last.notes
+
+
+@pytest.mark.parametrize("programs", [(), (changed(POD, state="silent"),), (changed(POD, is_unobserved=True),)])
+def test_the_last_stage_times_out_if_its_only_program_shows_no_sign_of_life(programs):
+    stage = Stage(POD, is_last=True)
+    assert [stage.at(now, *(changed(one, age_s=now) for one in programs)) for now in (0, 40, 309)] == [WAIT] * 3
+    assert stage.at(310, *(changed(one, state="silent") for one in programs)) == TIME_OUT
+
+
+def test_a_process_without_a_connection_passes_with_its_next_report():
+    stage, pod = Stage(POD, is_last=True), changed(POD, is_unobserved=True)
+    assert [stage.at(now, changed(pod, age_s=now % 20)) for now in (0, 19, 20)] == [WAIT, WAIT, PASS]
 
 
 @pytest.mark.parametrize(
@@ -67,11 +101,20 @@ def test_a_role_that_has_started_just_before_the_change_needs_only_the_stage_tim
     assert [stage.at(now, changed(ROLE, ready_s=now + 0.1)) for now in (0, 10)] == [WAIT, PASS]
 
 
-def test_a_postponed_restart_suspends_the_deadline():
-    stage, waiting = Stage(ROLE), changed(ROLE, state="waiting")
-    assert stage.at(1000, changed(waiting, postponed="the sale 4711 is open")) == WAIT
-    assert "4711" not in stage.verdict.text
-    assert [stage.at(now, waiting) for now in (1309, 1310)] == [WAIT, TIME_OUT]
+@pytest.mark.parametrize(("one", "deadline"), [(ROLE, 910), (TILL, 310)])
+@pytest.mark.parametrize(("is_last", "end"), [(False, TIME_OUT), (True, PASS)])
+def test_a_postponed_restart_extends_the_deadline_by_at_most_give_up(one, deadline, is_last, end):
+    stage, waiting = Stage(one, is_last=is_last), changed(one, state="waiting", postponed="the sale 4711 is open")
+    assert [stage.at(now, waiting) for now in (0, deadline - 1, deadline)] == [WAIT, WAIT, end]
+    assert "4711" not in stage.verdict.text + stage.notes
+    assert "till on b1-a" in stage.verdict.text + stage.notes
+
+
+def test_each_finished_turn_renews_the_deadline_once_and_a_stuck_queue_goes_back():
+    first, second = (changed(POD, host=host, state="waiting", awaits_turn=True, postponed="x") for host in "ab")
+    stage, done = Stage(POD, is_last=True), changed(POD, host="a")
+    steps = (0, first), (200, done), (300, first), (400, done), (509, done), (510, done)
+    assert [stage.at(now, one, second) for now, one in steps] == [WAIT] * 5 + [TIME_OUT]
 
 
 def test_a_failed_role_or_callback_fails_the_stage():
@@ -79,9 +122,103 @@ def test_a_failed_role_or_callback_fails_the_stage():
     assert Stage(TILL).at(1, changed(TILL, state="callback_failed")) == FAIL
 
 
+@pytest.mark.parametrize("one", [ROLE, TILL])
+@pytest.mark.parametrize("is_last", [False, True])
+def test_one_failure_costs_a_run_of_two_minutes_and_a_second_one_takes_the_change_back(one, is_last):
+    lucky, unlucky = (Stage(one, is_last=is_last) for _ in range(2))
+    assert [lucky.at(now, crashed(now, 290, one=one)) for now in (291, 409, 410)] == [WAIT, WAIT, PASS]
+    assert unlucky.at(50, crashed(50, -20, 5, one=one)) == WAIT
+    unlucky.fail_over(60)
+    assert unlucky.at(101, crashed(101, -20, 5, 100, one=one)) == FAIL
+    assert unlucky.verdict.text == "till on b1-a has failed twice"
+
+
+def test_a_program_that_fails_twice_goes_back_although_it_has_no_process_at_the_moment():
+    stage, other = Stage(POD, TILL, is_last=True), changed(POD, state="failed", failed_ago_s=(5.0,))
+    assert [stage.at(now, TILL, changed(other, failed_ago_s=(now - 1,))) for now in (1, 20, 200)] == [WAIT] * 3
+    assert stage.at(201, TILL, changed(other, failed_ago_s=(200.0, 1.0))) == FAIL
+
+
+def test_a_suspect_pilot_holds_a_later_stage_but_an_offline_one_does_not():
+    second = at_site("b2")
+    held, passed = (Stage(ROLE, second, sites=("b1", "b2")) for _ in range(2))
+    assert [held.at(now, crashed(now, 5), second) for now in (6, 124, 125)] == [WAIT, WAIT, PASS]
+    assert [passed.at(now, second, offline=("b1-a",)) for now in (0, 10)] == [WAIT, PASS]
+
+
+def test_no_stage_begins_while_an_earlier_witness_is_suspect():
+    def observe(now, pilot):
+        return start.observe(observations.Observation(now, (pilot, at_site("b2")), roles=ROLES), now, WALL + now)
+
+    stored = Stage(ROLE).record.with_change(stage=2, is_delivered=False)
+    start = starts.StageStart(stored, DIFFERENCES, 70.0, WALL + 70)
+    assert observe(71, crashed(71, 70)).kind == WAIT
+    assert observe(100, crashed(100, 70, 99)).kind == FAIL
+    assert isinstance(observe(190, crashed(190, 70)), record.Record)
+
+
+def test_the_last_stage_names_a_failure_that_comes_after_the_others_have_passed():
+    stage, other = Stage(ROLE, at_site("b2"), is_last=True, sites=("b1 b2",)), at_site("b2")
+    assert [stage.at(now, crashed(now, 1), other) for now in (1, 11)] == [WAIT, WAIT]
+    assert stage.at(121, crashed(121, 1), crashed(121, 100, one=other)) == PASS
+    assert "failed once near the end of the stage, and not awaited: till on b2-a" in stage.notes
+
+
+def test_later_replicas_delay_nothing_and_earlier_ones_may_leave():
+    stage = Stage(POD, other := changed(POD, host="pod-2"), is_last=True)
+    new = changed(POD, host="pod-3", state="waiting", running_s=1.0)
+    assert [stage.at(0, POD, other), stage.at(10, POD, new)] == [WAIT, PASS]
+
+
+def test_pods_that_crash_and_return_under_new_names_never_pass():
+    stage = Stage(POD, is_last=True)
+    kinds = [stage.at(now, changed(POD, host=f"pod-{now // 20}", running_s=now % 20 - 1)) for now in range(1, 312, 5)]
+    assert (set(kinds[:-1]), kinds[-1]) == ({WAIT}, TIME_OUT)
+
+
+@pytest.mark.parametrize("habit", ["failed_ago_s", "replaced_ago_s"])
+def test_a_program_that_restarted_often_before_can_only_reject(habit):
+    worker = changed(POD, **{habit: (100.0, 50.0)})
+    stage = Stage(worker, is_last=True)
+    assert [stage.at(now, crashed(now, 1, 2, 3, one=POD)) for now in (4, 10)] == [WAIT, PASS]
+    assert "restarted often" in stage.notes
+    assert Stage(worker, is_last=True).at(1, changed(POD, state="rejected")) == FAIL
+
+
+@pytest.mark.parametrize(("state", "kind"), [("went_back", FAIL), ("passed", WAIT)])
+def test_the_failures_of_a_change_that_went_back_do_not_excuse_its_repetition(state, kind):
+    last = staged_changes.Outcome(id="1", author="ci", state=state, started=WALL - 110, ended=WALL - 49)
+    stage = Stage(changed(POD, failed_ago_s=(100.0, 50.0)), is_last=True, earlier=(last,))
+    assert stage.at(3, crashed(3, 1, 2, one=POD)) == kind
+
+
+def test_a_renamed_role_stays_a_witness_and_a_removed_one_is_none():
+    renamed, removed = Stage(ROLE), Stage(ROLE, TILL)
+    roles, checkout = {("b1-a", "checkout"): observations.Role("till")}, changed(ROLE, role="checkout")
+    assert [renamed.at(now, checkout, roles=roles) for now in (0, 10)] == [WAIT, PASS]
+    assert [removed.at(now, TILL, roles={}) for now in (0, 10)] == [WAIT, PASS]
+    assert Stage(ROLE).at(310, roles={}) == TIME_OUT
+
+
+def test_a_role_that_does_not_report_can_still_reject_or_fail():
+    quiet = changed(ROLE, role="menu", state="unknown")
+    assert Stage(ROLE).at(1, ROLE, changed(quiet, state="rejected")) == FAIL
+    assert Stage(ROLE, quiet).at(3, ROLE, crashed(3, 1, 2, one=quiet)) == FAIL
+
+
 def test_a_frozen_site_is_not_awaited_in_the_last_stage():
     stage = Stage(ROLE, is_last=True)
     assert stage.at(10, changed(ROLE, state="waiting", postponed="frozen"), frozen=("b1",)) == PASS
+
+
+def test_the_programs_of_an_invalid_site_are_not_counted():
+    programs = ROLE, at_site("b2")
+    stage = Stage(*programs, is_last=True, sites=("b1 b2",), invalid_sites=("b2",))
+    assert [stage.at(now, *programs, invalid_sites=("b2",)) for now in (0, 10)] == [WAIT, PASS]
+    assert (stage.verdict.text[:19], stage.notes) == (
+        "1 program at 1 site",
+        "invalid, and keeping their old values: b2",
+    )
 
 
 @pytest.mark.parametrize(
@@ -104,7 +241,7 @@ def test_a_program_that_rejected_the_previous_values_must_accept_but_has_no_veto
 
 def test_a_program_that_has_started_with_the_fix_is_mentioned():
     stage = Stage(is_last=True)
-    assert (stage.at(10, TILL), stage.verdict[1:]) == (PASS, ("1 program uses the current settings", "", ()))
+    assert (stage.at(10, POD), stage.verdict.text) == (PASS, "1 process uses the current settings")
 
 
 def test_a_new_pod_of_a_confirming_program_has_a_veto_unlike_a_broken_pod_or_another_account():
@@ -113,3 +250,24 @@ def test_a_new_pod_of_a_confirming_program_has_a_veto_unlike_a_broken_pod_or_ano
     assert stage.at(0, POD, broken, changed(broken, account="intern")) == WAIT
     assert stage.at(1, POD, changed(broken, host="pod-3")) == FAIL
     assert stage.verdict.text == "rejected by shop on pod-3 (account shop)"
+
+
+@pytest.mark.parametrize(
+    ("programs", "servers", "condition"),
+    [
+        ((ROLE,), {}, "READY"),
+        ((ROLE, changed(TILL, failed_ago_s=(9.0, 3.0))), {}, "READY"),
+        ((ROLE,), {"frozen": ("b1",)}, "FROZEN"),
+        ((ROLE,), {"invalid_sites": ("b1",)}, "INVALID"),
+        ((ROLE,), {"offline_sites": ("b1",)}, "OFFLINE"),
+        ((TILL, changed(ROLE, ready_s=None)), {}, "UNHEALTHY"),
+        ((TILL, changed(ROLE, state="silent")), {}, "UNHEALTHY"),
+        ((changed(ROLE, state="unknown"),), {}, "UNREPORTED"),
+        ((changed(ROLE, prefix=f"{FOLDER}printer/"),), {}, "UNREPORTED"),
+        ((TILL, changed(ROLE, state="rejected")), {}, "IMPAIRED"),
+        ((changed(ROLE, failed_ago_s=(9.0, 3.0)),), {}, "IMPAIRED"),
+    ],
+)
+def test_each_site_has_one_condition(programs, servers, condition):
+    baseline = baselines.take(observations.Observation(0.0, programs, **servers), FOLDER, DIFFERENCES)
+    assert baseline.conditions["b1"].name == condition

@@ -1,0 +1,61 @@
+"""Counts the failures of one program on one host, from the reports of its processes. The module is pure.
+
+A supervisor such as `kv exec` reports the failures of its program itself. Any other process cannot be relied on to say
+why it ends: an uncaught exception sends a last report, and SIGTERM sends none. Such a program has failed if a process
+ends and a new one reports from the same host, while no other process of the program runs there. A scale-down or a
+rolling deployment therefore causes no failure, and neither does a server that recycles its workers.
+"""
+
+import math
+
+from tiercast.api import readers
+
+KEPT = 10  # failures; a verdict needs only the last few
+Key = tuple[str, ...]
+
+
+def announces_failure(ack: readers.Ack) -> bool:
+    """Return whether a supervisor reports that its program has failed, and is not running with other values."""
+    return bool(ack.reason and not ack.rejected) or bool(ack.restarts and ack.closed and ack.rejected)
+
+
+class Host:
+    """The processes of one program on one host. All times are monotonic."""
+
+    __slots__ = ("__weakref__", "_ended", "_running", "failures", "last_ack", "replacements")
+
+    def __init__(self, first: readers.Ack) -> None:
+        self.last_ack = first
+        self.failures: tuple[float, ...] = ()
+        self.replacements: tuple[float, ...] = ()
+        """When a process was replaced without a failure. One round of replacements counts once."""
+        self._running: dict[Key, float] = {}
+        """When each process would fall silent."""
+        self._ended: dict[Key, float] = {}
+        """When each of the processes had started that have ended and have no successor yet."""
+
+    @property
+    def has_process(self) -> bool:
+        return bool(self._running)
+
+    def on_report(self, key: Key, ack: readers.Ack, previous: readers.Ack | None, now: float, silent_at: float) -> None:
+        """`previous` is the last report of the same process."""
+        self.last_ack = ack
+        if announces_failure(ack) and (previous is None or not announces_failure(previous) or ack.rejected):
+            self.failures = (*self.failures, now)[-KEPT:]
+        if previous is None and self._ended:
+            started_at, self._ended = max(self._ended.values()), {}
+            if not (ack.restarts or any(now < until for until in self._running.values())):
+                self.failures = (*self.failures, now)[-KEPT:]
+            elif started_at >= max(self.replacements, default=-math.inf):
+                self.replacements = (*self.replacements, now)[-KEPT:]
+        self._running[key] = silent_at
+
+    def on_end(self, key: Key, ack: readers.Ack, started_at: float) -> None:
+        """Record the end of a process, given its last report."""
+        if self._running.pop(key, None) is not None and not announces_failure(ack):
+            self._ended[key] = started_at
+
+    def forget(self, key: Key) -> None:
+        self._running.pop(key, None)
+        self._ended.pop(key, None)

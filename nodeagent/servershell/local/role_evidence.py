@@ -1,0 +1,35 @@
+"""Reads what the files of a `process` role say about its program, whether or not the program reports."""
+
+import pathlib
+import re
+from typing import NamedTuple
+
+from coordinator.config import expansion
+from coordinator.host import program_problems
+from nodeagent.supervision import exits
+
+PROBLEMS = 16  # of one role; a program has one for each model that rejects its folder
+_REJECTION = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")
+"""The problem that `reports.RoleProblem` records. A client of release 0.10.0 reports in no other way."""
+
+
+class Rejection(NamedTuple):
+    program: str
+    revision: int
+    prefix: str
+
+
+class RoleFiles(NamedTuple):
+    """The server's folders that have the roles' logs and state directories."""
+
+    logs: pathlib.Path
+    state: pathlib.Path
+
+    def find_failures(self, role: expansion.PlacedRole, wall: float) -> tuple[float, ...]:
+        """Return the times since the program has exited unasked or has failed its probe, oldest first."""
+        history = exits.read(str(self.logs / f"{role.name}.log"))
+        return tuple(wall - one.at for one in history.exits if one.why in {exits.CRASH, exits.PROBE} and one.at <= wall)
+
+    def find_rejections(self, role: expansion.PlacedRole) -> list[Rejection]:
+        matches = map(_REJECTION.fullmatch, program_problems.read_several(self.state / role.identity, PROBLEMS))
+        return [Rejection(one[1], int(one[2]), one[3]) for one in matches if one]
