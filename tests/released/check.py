@@ -30,6 +30,7 @@ from tests.released import (
     check_0_8,
     check_0_9,
     check_0_10,
+    check_0_11,
     etcd,
     fixture,
     records,
@@ -53,6 +54,7 @@ PARTS = {
     releases.V0_8.commit: check_0_8.parts,
     releases.V0_9.commit: check_0_9.parts,
     releases.V0_10.commit: check_0_10.parts,
+    releases.V0_11.commit: check_0_11.parts,
 }
 
 
