@@ -117,6 +117,13 @@ class Fallback(Generic[V]):
         return self.failure.reason if self.failure and not self.rejection and self.in_use is None else ""
 
     @property
+    def is_undecided(self) -> bool:
+        """Whether the newest values have failed, and the current run may still prove or reject them. That is not so
+        for a program that stays down with all values.
+        """
+        return self.failure is not None and not self.rejection and (self.is_ready or not self._have_all_failed)
+
+    @property
     def is_on_probation(self) -> bool:
         """Whether a failure of the current run would count against its values."""
         if self.running is None or self._is_stable:

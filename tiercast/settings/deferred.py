@@ -32,6 +32,12 @@ class DeferredSettings(live.Settings[_M]):
         self._rejected: live.Converted[_M] | None = None
         self._reason = self._postponed = self._failure = ""
         self._has_failed = False
+        self.ready_timeout_s = 0.0
+        """How long the program may take to become ready with new settings, if that is limited."""
+
+    @property
+    def reporter(self) -> reports.Reporter:
+        return self._process.get().reporter
 
     @property
     def latest(self) -> live.Converted[_M]:
@@ -134,7 +140,7 @@ class DeferredSettings(live.Settings[_M]):
             if self._rejected is not None:
                 status = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
             elif self._confirmed is not new:
-                status = status._replace(postponed=self._postponed)
+                status = status._replace(postponed=self._postponed, ready_timeout_s=self.ready_timeout_s)
             self._in_use = status._replace(restarts=True)
 
 

@@ -38,6 +38,7 @@ STATE_VARIABLE = "TIERCAST_STATE"
 ROLE_VARIABLE = "TIERCAST_ROLE"
 _FIRST_FIELDS = ("prefix", "id", "number", "host", "program", "pid", "revision", "rejected", "reason", "closed", "keys")
 """The fields of `readers.Ack` that a coordinator of release 0.10.0 accepts."""
+_NEW_FIELDS = ("ready_timeout_s", "turn")
 
 Send = Callable[[readers.Ack], float]
 """Delivers a report, and returns the seconds until the next one is due. Raises `TiercastError` on failure."""
@@ -56,6 +57,7 @@ class Status(NamedTuple):
     callback_error: str = ""
     secrets: readers.SecretsInUse | None = None
     restarts: bool = False
+    ready_timeout_s: float = 0.0
 
 
 class Reporter:
@@ -70,7 +72,8 @@ class Reporter:
         self._wake = threading.Lock()
         """Released to wake the thread. Unlike an `Event`, it is safe in a signal handler."""
         self._must_repeat = self._keeps_rejection = False
-        self._has_site = bool(os.environ.get(SITE_VARIABLE))
+        self.needs_response = bool(os.environ.get(SITE_VARIABLE))
+        """Whether a response may have a warning about the site's own values, or grant a turn."""
         self._failures, self._next_at = 0, 0.0
         self._last_sent: Status | None = None
         self._id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
@@ -94,9 +97,7 @@ class Reporter:
         a thread that waits for the watch notices if the connection fails, so a periodic report requires one.
         """
         stream = self.watch and self.watch.active_stream()
-        if self._failures or not stream or (is_periodic and stream[1].wake is None):
-            return False
-        if self._has_site:  # the response may have a warning about the site's own values
+        if self._failures or self.needs_response or not stream or (is_periodic and stream[1].wake is None):
             return False
         body = msgspec.json.encode(self._next_ack())
         if not self.is_closed:  # checked afterwards, so that the last report has the highest number
@@ -133,12 +134,14 @@ class Reporter:
         number, status = next(self._numbers), self._get_status()  # in this order, so a higher number is never older
         self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
         status = Status(restarts=status.restarts) if is_last and not self._keeps_rejection else status
-        return readers.Ack(
+        ack = readers.Ack(
             prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts,
         )  # fmt: skip
+        # msgspec omits only the default object itself, and an older coordinator would reject any other zero.
+        return msgspec.structs.replace(ack, ready_timeout_s=status.ready_timeout_s) if status.ready_timeout_s else ack
 
     def _run(self) -> None:
         assert self._send is not None
@@ -169,23 +172,35 @@ class Reporter:
 
 
 def send_ack(api: transport.Transport, ack: readers.Ack) -> float:
-    """The `Send` for the coordinator. An older one gets the report again, without the fields that it does not know."""
+    """The `Send` for the coordinator."""
+    next_s = post_ack(api, ack).next_s
+    # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
+    return min(next_s, direct.STREAM_WAIT_S) if ack.number == 1 and api.channel is not None else next_s
 
-    def post(report: object) -> float:
+
+def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
+    """Deliver a report. An older coordinator gets it again, without the fields that it does not know."""
+
+    def post(report: object) -> readers.Acked:
         ask = api_client.post(direct_requests.ACK, msgspec.json.encode(report), "")
         acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
         if acked.warning:
             _warn_once(acked.warning)
-        return acked.next_s
+        return acked
 
-    try:
-        next_s = post(msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, ""))))
-    except errors.TiercastError as error:  # a web role and a direct connection give different codes
-        if "unknown field" not in error.message:
-            raise
-        next_s = post({name: getattr(ack, name) for name in _FIRST_FIELDS})
-    # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
-    return min(next_s, direct.STREAM_WAIT_S) if ack.number == 1 and api.channel is not None else next_s
+    ack = msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, "")))
+    for report in (ack,) if (older := _without_new_fields(ack)) == ack else (ack, older):
+        try:
+            return post(report)
+        except errors.TiercastError as error:  # a web role and a direct connection give different codes
+            if "unknown field" not in error.message:
+                raise
+    return post({name: getattr(ack, name) for name in _FIRST_FIELDS})
+
+
+def _without_new_fields(ack: readers.Ack) -> readers.Ack:
+    """Return a report that release 0.11.0 accepts."""
+    return readers.Ack(**{name: getattr(ack, name) for name in ack.__struct_fields__ if name not in _NEW_FIELDS})
 
 
 @functools.lru_cache
@@ -210,6 +225,8 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
+                if isinstance(error, errors.UsageError) and (older := _without_new_fields(ack)) != ack:
+                    return self.send(older)
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break

@@ -19,7 +19,7 @@ from coordinator.mic.kv import operations
 from coordinator.mic.request import authentication, context, permissions
 from coordinator.mic.settings import secret_reports, server_readers, site_readers
 from coordinator.mic.state import bootstrap, keys, token_table
-from coordinator.propagation.keys import reader_table
+from coordinator.propagation.keys import reader_table, turn_grants
 from coordinator.trust import tokens
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
@@ -50,20 +50,25 @@ def collecting_s(ctx: context.RequestContext) -> float:
 
 async def acknowledge(ctx: context.RequestContext, caller: context.Caller, request: readers.Ack) -> readers.Acked:
     """Raises the errors of `_record`."""
-    if site_readers.misses_own_values(ctx, ack := _record(ctx, caller, request)):
-        return readers.Acked(
+    ack, acked = _record(ctx, caller, request), readers.Acked()
+    if ack.turn is not None:
+        table, now = ctx.component(Reports).table, ctx.clock.monotonic()
+        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=collecting_s(ctx) > 0)
+    if site_readers.misses_own_values(ctx, ack):
+        return msgspec.structs.replace(
+            acked,
             warning=f"site {ack.site} has its own values in {ack.prefix}, but this program reads the coordinator, "
-            "which has only the base; read the server's copy with `tiercast.Local()` or --local"
+            "which has only the base; read the server's copy with `tiercast.Local()` or --local",
         )
-    return readers.Acked()
+    return acked
 
 
 def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connection: str) -> bool:
     """Like `acknowledge` with its checks of the caller, but with the leader's copy of the tokens, which spares a read.
     The copy may lag for a moment, but a report reveals nothing. Return False if the copy has no such valid token,
-    or if the program must get a warning.
+    or if the program must get a warning or the response to its turn.
     """
-    if site_readers.misses_own_values(ctx, ack):
+    if ack.turn is not None or site_readers.misses_own_values(ctx, ack):
         return False
     stored = ctx.component(token_table.TokenTable).records.get(tokens.public_id(token) or "")
     if stored is None or stored.is_expired(ctx.clock.wall()) or not _matches(token, stored.digest):

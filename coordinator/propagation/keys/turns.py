@@ -46,18 +46,22 @@ def decide(own: readers.Turn, others: Sequence[Replica]) -> readers.TurnDecision
     if suspects := [one for one in reporting if one.turn.is_suspect]:
         return _wait("the second attempt of", suspects)
 
-    updated = [one for one in reporting if one.turn.running == own.wanted]
-    is_proven = not (rejecting or own.has_rejected) and any((one.turn.ready_s or 0) >= PROOF_S for one in updated)
+    is_proven = not own.has_rejected and any(has_proved(one.turn, own.wanted) for one in reporting)
     holders = [one for one in others if _holds_turn(one, own.wanted)]
     if len(holders) >= (max(1, (len(reporting) + 1) // _SHARE) if is_proven else 1):
         return _wait("the restart of", holders)
-    if not is_proven and (trying := [one for one in updated if one.turn.is_trying]):
+    trying = [one for one in reporting if one.turn.is_trying and one.turn.running == own.wanted]
+    if trying and not is_proven:
         return _wait(f"{PROOF_S:g}s of readiness with these values on", trying)
 
     existing = [one for one in others if one.is_reporting or one.is_expected]
     if existing and not any(_keeps_serving(one, own) for one in reporting):
         return _wait("a report of readiness from", existing)
     return readers.TurnDecision(is_granted=True)
+
+
+def has_proved(turn: readers.Turn, digest: str) -> bool:
+    return turn.running == digest and turn.ready_s is not None and turn.ready_s >= PROOF_S
 
 
 def next_report_s(own: readers.Turn, replicas: int) -> float:

@@ -10,6 +10,7 @@ import time
 import types
 
 import anyio.from_thread
+import msgspec
 import pytest
 
 import tiercast
@@ -20,6 +21,7 @@ from nodeagent.servershell.local import local_keys, view_socket
 from tests.simulation.published_keys import SIGNER
 from tests.support import conditions, installation
 from tiercast import aio
+from tiercast.api import readers
 from tiercast.common import clock, limits
 from tiercast.settings import live, reports, sources
 
@@ -38,6 +40,8 @@ class Shop:
 
 
 class Agent:
+    rejects_timeouts = False
+
     def __init__(self, portal, folder):
         self.path, self.revision = str(folder / "view.sock"), 0
         self.acks, self.is_old, self.roles = [], False, {"", "till"}
@@ -61,6 +65,8 @@ class Agent:
         self.acks.append(ack)
         if self.is_old:
             raise tiercast.UsageError("the request must be one line of JSON (Object contains unknown field `ack`)")
+        if ack.ready_timeout_s and self.rejects_timeouts:
+            raise tiercast.UsageError("the request must be one line of JSON (Object contains unknown field)")
         if ack.role not in self.roles:
             raise tiercast.NotAllowedError("the role in the report does not run as this user")
 
@@ -256,3 +262,9 @@ def test_exec_follows_the_published_keys_and_reports_a_rejection(agent, tmp_path
             conditions.until(lambda: not program_problems.read(tmp_path))
         finally:
             process.terminate()
+
+
+def test_an_agent_that_knows_no_ready_timeout_gets_the_report_without_that_field(agent):
+    agent.rejects_timeouts = True
+    reports.AgentReports(agent.path, "shop", "").send(readers.Ack(prefix="shop/", id="a", ready_timeout_s=5.0))
+    assert [b"ready_timeout_s" in msgspec.json.encode(ack) for ack in agent.acks] == [True, False]

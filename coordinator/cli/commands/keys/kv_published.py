@@ -89,6 +89,12 @@ def wait_options(command: Callable[..., int], text: str = _WAIT_HELP) -> Callabl
     return wrapped
 
 
+def has_default_timeout() -> bool:
+    """Return whether the running command has the `wait_options`, and was not given `--timeout`."""
+    context = click.get_current_context()
+    return context.get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
+
+
 def reject_rev_with_local(revision: int | None) -> None:
     if revision:
         raise errors.UsageError(

@@ -16,7 +16,7 @@ import click
 
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_published, terminal_signals, user_command
-from coordinator.cli.commands.keys.settings import program_runs, site_text
+from coordinator.cli.commands.keys.settings import program_runs, program_turns, site_text
 from coordinator.host import settings_variables
 from tiercast import errors, transport
 from tiercast.common import limits
@@ -49,6 +49,12 @@ _restart_options = options.combine(
         help=f"Kill the program this long after SIGTERM [default: {limits.STOP_TIMEOUT_S:g}s, only for a restart].",
     ),
     click.option("--spread", type=options.Duration(), help="Delay each restart by a random time up to this duration."),
+    click.option(
+        "--turns",
+        metavar="NAME",
+        help="Take turns with the replicas that have the same account, folder and NAME, so that one of them stays "
+        "ready. If the first replica rejects new values, the others do not try them. It requires --ready.",
+    ),
 )
 
 
@@ -92,11 +98,18 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     secret_cache, restarts = given.pop("secret_cache"), _read_restart_options(given)
     if secret_cache is not None and secrets is None:
         raise errors.UsageError("--secret-cache requires --secrets")
+    if restarts is not None and restarts.turns and socket is not None:
+        hint = "omit --local, or run the program as a role with `settings` and `settings_turns`"
+        raise errors.UsageError("--turns cannot be used with --local, because the coordinator grants turns", hint=hint)
     source: sources.Source
+    turns: program_turns.Turns[Any] | None = None
     if socket is None:
         api = transport.create(console.system(), RETRY_S)
         source = sources.Store(lambda: api, prefix, secrets, secret_cache)
         source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
+        if restarts is not None and restarts.turns:
+            turns = program_turns.Turns(console, api, restarts.turns)
+            source.send_report = turns.send
     elif secrets is None:
         source = sources.Published(socket, prefix, words[0])
     else:
@@ -111,7 +124,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
             settings.save(latest := settings.latest)
             program_runs.warn_of_overrides(console, latest.settings)
             _replace_process(words, program_runs.build_environment(console, latest.settings))
-        runner = program_runs.Runner(console, words, settings, restarts)
+        runner = program_runs.Runner(console, words, settings, restarts, turns)
         code = runner.run()
     if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
         is_sent = threading.Event()
@@ -133,13 +146,26 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
         raise errors.UsageError("--ready-timeout requires --ready")
     if timeout_s is not None and timeout_s < (least_s := 2 * program_runs.STARTUP_S):
         raise errors.UsageError(f"--ready-timeout is too short: {timeout_s:g}s (minimum {least_s:g}s)")
+    if given["turns"] is not None:
+        _check_turns(given["turns"], has_ready=bool(ready), has_spread=given["spread"] is not None)
     return program_runs.Options(
         ready=ready,
         ready_timeout_s=timeout_s or program_runs.READY_TIMEOUT_S,
         stops_main_only=given["stop_scope"] == "main",
         stop_timeout_s=given["stop_timeout"],
         spread_s=given["spread"] or 0.0,
+        turns=given["turns"] or "",
     )
+
+
+def _check_turns(name: str, *, has_ready: bool, has_spread: bool) -> None:
+    if not has_ready:
+        raise errors.UsageError("--turns requires --ready", hint="a turn ends when the readiness check succeeds")
+    if has_spread:
+        raise errors.UsageError("--turns cannot be used with --spread", hint="omit --spread")
+    if not (0 < len(name) <= limits.NAME_CHARACTERS and name.isprintable()) or name.startswith("-"):
+        rule = f"1 to {limits.NAME_CHARACTERS} printable characters, and must not begin with a hyphen"
+        raise errors.UsageError(f"the name in --turns must have {rule}", hint="name the service, as in --turns shop")
 
 
 def _replace_process(words: Sequence[str], environment: Mapping[str, str]) -> NoReturn:

@@ -9,8 +9,8 @@ import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_requests
-from coordinator.cli.commands.keys.settings import kv_stages, reader_text, rejection_hint
+from coordinator.cli.commands.keys import kv_published, kv_requests
+from coordinator.cli.commands.keys.settings import kv_stages, reader_text, rejection_hint, wait_deadline
 from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.api import kv, readers
@@ -56,13 +56,13 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
     """Wait for the programs that read a part of an owned folder and, if it is published, for the servers. Print the
     result, and return the exit code. `fields` describe the command's change, and have its `revision` if there was one.
     """
-    folder, deadline = prefix.rpartition("/")[0] + "/", console.clock.monotonic() + wait.timeout_s
-    written = fields["revision"] or 0
+    folder, written, now = prefix.rpartition("/")[0] + "/", fields["revision"] or 0, console.clock.monotonic
+    deadline = wait_deadline.Deadline(now(), wait.timeout_s, is_default=kv_published.has_default_timeout())
     if written and form == "plain":
         console.say(f"revision {written}")
     try:
-        state = _poll(console, folder, wait, written)
-        delivery = _await_servers(console, prefix, written or state.revision, deadline - console.clock.monotonic())
+        state = _poll(console, folder, wait, written, deadline)
+        delivery = _await_servers(console, prefix, written or state.revision, deadline.at - now())
     except errors.TiercastError:
         console.message(
             f"{f'revision {written} was written, but ' if written else ''}the programs could not be checked"
@@ -70,9 +70,9 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
         raise
     lines = [
         reader_text.summarise(state, written),
-        *reader_text.describe_programs(state, wait.timeout_s),
+        *reader_text.describe_programs(state, deadline.total_s),
         *reader_text.describe_gaps(state),
-        *(() if delivery is None else reader_text.describe_delivery(state, delivery, wait.timeout_s)),
+        *(() if delivery is None else reader_text.describe_delivery(state, delivery, deadline.total_s)),
     ]
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
     console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
@@ -106,34 +106,36 @@ def _may_improve(state: readers.Readers, wait: Wait, written: int, waited_s: flo
     return state.current < wait.min_programs
 
 
-def _poll(console: session.Session, folder: str, wait: Wait, written: int) -> readers.Readers:
+def _poll(
+    console: session.Session, folder: str, wait: Wait, written: int, deadline: wait_deadline.Deadline
+) -> readers.Readers:
     """Return the final state, or the state at the timeout. An outage only ends the wait if it lasts until then."""
     now = console.clock.monotonic
-    began, deadline = now(), now() + wait.timeout_s
-    client = time_limits.LimitedClient(console.client(), now, deadline + ASKING_S)
+    began, unlimited = now(), console.client()
     poll_s, pauses_s = key_requests.FIRST_POLL_S, backoff.delays_s(PAUSE_FIRST_S, PAUSE_LIMIT_S)
     while True:
-        left_s = max(0.0, deadline - now())
+        left_s = max(0.0, deadline.at - now())
+        client = time_limits.LimitedClient(unlimited, now, deadline.at + ASKING_S)
         ask = key_requests.get("readers", {"prefix": folder, "wait": f"{round(min(poll_s, left_s), 1):g}s"})
         try:
             answer = client.call(msgspec.structs.replace(ask, timeout_s=poll_s + polling.SLACK_S))
         except errors.TiercastError as error:
             if exits.of_code(api_client.code_of(error)) not in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}:
                 raise
-            if now() + kv_requests.AGAIN_S >= deadline:
+            if now() + kv_requests.AGAIN_S >= deadline.at:
                 raise errors.TimedOutError(f"timed out without a coordinator: {error.message}") from error
             console.progress(f"{error.message}; retrying")
             console.sleep(kv_requests.AGAIN_S)
             continue
-        state = answer.as_(readers.Readers)
+        deadline.observe(state := answer.as_(readers.Readers), now())
         if _is_incomplete(state):
-            if left_s <= poll_s and now() + PAUSE_FIRST_S >= deadline:
+            if left_s <= poll_s and now() + PAUSE_FIRST_S >= deadline.at:
                 return state
-        elif now() >= deadline or not _may_improve(state, wait, written, now() - began):
+        elif now() >= deadline.at or not _may_improve(state, wait, written, now() - began):
             return state
         console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state))))
         if not _is_incomplete(state) or left_s <= poll_s:
-            console.sleep(min(next(pauses_s), max(0.0, deadline - now())))
+            console.sleep(min(next(pauses_s), max(0.0, deadline.at - now())))
         poll_s = key_requests.POLL_S
 
 

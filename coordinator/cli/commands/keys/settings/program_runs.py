@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from coordinator.cli import session
 from coordinator.cli.commands.keys import kv_programs, user_command
-from coordinator.host import settings_fallback
+from coordinator.cli.commands.keys.settings import program_turns
+from coordinator.host import settings_fallback, settings_turns
 from tiercast import errors
 from tiercast.common import limits, wording
 from tiercast.settings import cache_file, deferred, live
@@ -23,7 +24,7 @@ STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits imm
 READY_TIMEOUT_S = 60.0
 CHECK_S = 10.0  # the longest time for one readiness check
 CHECK_PAUSE_S = 0.5
-RECHECK_S = 2.0  # between the checks of a ready program, for as long as its values are on probation
+RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or it takes turns
 RECHECKS = 3  # this many failures in a row count against the values, as for the probe of a role
 _POLL_S = 0.1
 _NEXT_ATTEMPTS = {
@@ -41,12 +42,15 @@ class Options(NamedTuple):
     stop_timeout_s: float | None = None
     """If it is given, it also limits the stop after a SIGTERM from outside."""
     spread_s: float = 0.0
+    turns: str = ""
+    """The name of the replica set, if the replicas take turns."""
 
 
 class _Values(NamedTuple):
     variables: Mapping[str, str]
     """The program's whole environment, so that the change of an overridden key causes no restart."""
     converted: _Converted
+    digest: str
 
 
 def build_environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
@@ -68,6 +72,7 @@ class Runner:
         words: Sequence[str],
         settings: deferred.DeferredSettings[dict[str, str]],
         options: Options,
+        turns: program_turns.Turns[_Values] | None = None,
     ) -> None:
         self._console, self._words, self._settings, self._options = console, words, settings, options
         # Without a readiness check, an empty cache takes the first values immediately.
@@ -79,6 +84,10 @@ class Runner:
         if (previous := settings.load_previous()) is not None:
             until = previous[1] - console.clock.wall() + time.monotonic()
             self._fallback.previous = settings_fallback.Previous(self._to_values(previous[0]), until)
+        self._turns = turns
+        if turns is not None:
+            turns.attach(self._fallback, settings.reporter)
+        settings.ready_timeout_s = options.ready_timeout_s if options.ready else 0.0
         self.has_failed = False
         """Whether the last report tells of a failure or a rejection."""
         self._reported: object = None
@@ -88,6 +97,8 @@ class Runner:
         self._check_failure = ""
         self._relapses: list[float] = []
         """The times of the checks that have failed in a row since the program was ready."""
+        self._misses = 0
+        """Like the number of `_relapses`, but after the probation, when failures only show that a replica is down."""
 
     def run(self) -> int:
         """Run the program until it exits for good, and return its exit code."""
@@ -107,7 +118,7 @@ class Runner:
             if self._options.stop_timeout_s is not None:
                 command.stop_timeout_s = self._options.stop_timeout_s
             self._starts, self._started_at, self._check_failure = self._starts + 1, time.monotonic(), ""
-            self._check_at, self._relapses = self._started_at + STARTUP_S, []
+            self._check_at, self._relapses, self._misses = self._started_at + STARTUP_S, [], 0
             if (step := self._supervise(command, received)) is None:
                 return self._on_exit(command, received)
             if step is settings_fallback.Step.ABANDON:
@@ -127,7 +138,9 @@ class Runner:
             command.reap()
             if time.monotonic() >= self._check_at and not _must_end(received):
                 self._check_readiness(command)
-            if command.process.poll() is not None:
+            has_exited = command.process.poll() is not None
+            self._observe_outage(is_serving=not (has_exited or _must_end(received) or self._relapses))
+            if has_exited:
                 return None
             if _must_end(received):
                 if signal.SIGTERM in received and self._options.stop_timeout_s is not None:
@@ -139,7 +152,7 @@ class Runner:
             if self._relapses:  # the values must not be saved before the next checks have decided
                 continue
             self._take_latest()
-            step = self._fallback.advance(now := time.monotonic())
+            step = self._await_turn(self._fallback.advance(now := time.monotonic()))
             self._report()
             if step is not None:
                 return step
@@ -148,15 +161,32 @@ class Runner:
                 self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
                 has_warned = True
 
+    def _observe_outage(self, *, is_serving: bool) -> None:
+        """Tell the other replicas at once that they cannot rely on this one."""
+        if self._turns is not None and not is_serving:
+            self._turns.observe(is_serving=False)
+
+    def _await_turn(self, step: settings_fallback.Step | None) -> settings_fallback.Step | None:
+        """Return the step, unless it is a restart that must wait for its turn."""
+        if self._turns is None:
+            return step
+        is_due = step is settings_fallback.Step.RESTART
+        may_restart = self._turns.observe(is_serving=not self._misses, is_due=is_due, is_down=self._misses >= RECHECKS)
+        return None if is_due and not may_restart else step
+
     def _check_readiness(self, command: user_command.UserCommand) -> None:
         assert self._fallback.running is not None
-        if self._fallback.is_ready and not self._fallback.is_on_probation:
+        is_proven = self._fallback.is_ready and not self._fallback.is_on_probation
+        if is_proven and self._turns is None:
             self._check_at = math.inf
             return
         began_at = time.monotonic()
         if self._options.ready:
             self._check_failure = _run_check(self._options.ready, self._fallback.running.variables, command)
-        if self._check_failure or command.process.poll() is not None:
+        self._misses = self._misses + 1 if is_proven and self._check_failure else 0
+        if is_proven:
+            self._check_at = time.monotonic() + RECHECK_S
+        elif self._check_failure or command.process.poll() is not None:
             self._relapses += [began_at] if self._fallback.is_ready else []
             self._check_at = time.monotonic() + (RECHECK_S if self._relapses else CHECK_PAUSE_S)
         else:
@@ -230,7 +260,8 @@ class Runner:
         return wording.escape_line_breaks(f"with {place}, {reason}")
 
     def _to_values(self, converted: _Converted) -> _Values:
-        return _Values(build_environment(self._console, converted.settings), converted)
+        digest = settings_turns.compute_digest(converted.snapshot.keys, converted.snapshot.secrets.state)
+        return _Values(build_environment(self._console, converted.settings), converted, digest)
 
     def _take_latest(self) -> None:
         latest, known = self._settings.latest, self._fallback.newest
@@ -244,14 +275,18 @@ class Runner:
         """Pass on what the state machine has decided since the last call."""
         fallback, settings = self._fallback, self._settings
         is_delayed = bool(self._options.spread_s) and fallback.restart_at < math.inf and fallback.failure is None
+        postponed, rejection = "--spread delays the restart" if is_delayed else "", fallback.rejection
+        self._observe_outage(is_serving=fallback.is_ready)
+        if self._turns is not None:
+            postponed, rejection = self._turns.postponed, rejection or self._turns.rejection
         state = (
             fallback.saved,
             fallback.is_saved_stable,
             fallback.in_use,
             fallback.newest,
-            fallback.rejection,
+            rejection,
             fallback.suspicion,
-            is_delayed,
+            postponed,
         )
         if state == self._reported:
             return
@@ -260,10 +295,10 @@ class Runner:
             before, offset_s = fallback.previous, self._console.clock.wall() - time.monotonic()
             previous = before and cache_file.Previous(before.values.converted.snapshot.keys, before.until + offset_s)
             settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable, previous=previous)
-        settings.postpone("--spread delays the restart" if is_delayed else "")
+        settings.postpone(postponed)
         settings.confirm(fallback.in_use and fallback.in_use.converted)
-        if fallback.rejection and fallback.newest is not None:
-            settings.reject(fallback.newest.converted, fallback.rejection)
+        if rejection and fallback.newest is not None:
+            settings.reject(fallback.newest.converted, rejection)
         else:
             settings.withdraw_rejection()
         settings.note_failure(fallback.suspicion)

@@ -256,6 +256,30 @@ async def test_a_new_leader_says_that_it_is_collecting_and_recognises_an_old_rea
         assert (await system.listing())["collecting_s"] == 0
 
 
+async def ask_for_turn(system, reader, token=None, name="shop"):
+    turn = readers.Turn(name=name, phase="asking", running="old", wanted="new", ready_s=99, asking_s=99)
+    return (await system.ack(reader, token, turn=turn))["turn"]
+
+
+async def test_only_replicas_with_the_same_account_and_name_take_turns(system):
+    token = await system.token("pods", "kv:shop/:r")
+    assert (await ask_for_turn(system, "a", token))["is_granted"]
+    assert (await ask_for_turn(system, "b", token))["reason"] == "its turn comes after the restart of a (pid 0)"
+    assert (await ask_for_turn(system, "c", token, "worker"))["is_granted"]
+    assert (await ask_for_turn(system, "d"))["is_granted"]
+
+
+async def test_a_new_leader_grants_no_turn_until_a_holder_must_have_reported():
+    world = people_world.World()
+    async with world.running() as (mic, _tree):
+        await mic.ctx.leadership.release()
+    async with world.running() as (mic, _tree):
+        system = System(world, mic)
+        assert not (await ask_for_turn(system, "a"))["is_granted"]
+        system.skip(kv_readers.COLLECTING_S)
+        assert (await ask_for_turn(system, "a"))["is_granted"]
+
+
 async def test_a_rejection_opens_a_problem_after_a_minute_without_its_reason_or_host(system):
     await system.own("shop/")
     for _ in range(3):

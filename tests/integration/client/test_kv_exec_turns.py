@@ -1,0 +1,178 @@
+"""Replicas under `kv exec --turns`, with a real coordinator. A replica becomes ready when the test opens its gate."""
+
+import contextlib
+import itertools
+import os
+import subprocess
+import sys
+
+import msgspec
+import pytest
+
+from coordinator.cli import exits
+from coordinator.mic.settings import readers as kv_readers
+from tests.support import conditions, direct_world, terminal
+from tiercast.api import base, readers, secrets
+
+pytestmark = pytest.mark.integration
+FOLDERS = (f"web{number}/" for number in itertools.count())
+COMMAND = """if True:
+    from coordinator.cli import main
+    from coordinator.cli.commands.keys.settings import program_runs
+    from coordinator.host import settings_fallback
+    from tiercast.common import limits
+    from tiercast.settings import sources
+    program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = 0.05
+    program_runs.RECHECK_S, program_runs.RECHECKS, sources.SECRETS_S = 0.2, 1, 0.2
+    limits.PROBATION_S = %r
+    main.main()
+"""
+SERVER = """trap 'rm -f up-$NAME; exit' TERM
+echo $NAME $URL$PASSWORD >> starts
+[ $URL != wrong ] || exit 9
+until [ -e gate-$URL$PASSWORD ]; do sleep 0.05; done
+touch up-$NAME
+sleep 600 & wait"""
+
+
+@pytest.fixture(scope="module")
+def system(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch, direct_world.running(tmp_path_factory.mktemp("turns")) as running:
+        for name, seconds in {"PROOF_S": 0.1, "ASK_S": 0.1, "REPORT_S": 0.3}.items():
+            patch.setattr(f"coordinator.propagation.keys.turns.{name}", seconds)
+        yield running
+
+
+class Service:
+    def __init__(self, system, client, directory, stack):
+        self.system, self.client, self.directory, self.stack = system, client, directory, stack
+        self.folder, self.processes = next(FOLDERS), {}
+
+    def put(self, url):
+        return self.client.put(f"{self.folder}url", url)
+
+    def open_gate(self, values):
+        (self.directory / f"gate-{values}").touch()
+
+    def start(self, names, *options, probation_s=3600):
+        system, scopes = self.system, (f"kv:{self.folder}:r", f"reveal:{self.folder}")
+        token = system.new_token(self.folder[:-1], scopes=scopes)
+        login = {"TIERCAST_SERVER": system.url, "TIERCAST_CA": str(system.ca), "TIERCAST_TOKEN": token}
+        self.put("good")
+        self.open_gate("good")
+        for name in names:
+            words = [self.folder, "--env-prefix=", "--restart", "--turns", "web", "--ready", f"test -e up-{name}"]
+            self.processes[name] = process = subprocess.Popen(
+                [sys.executable, "-c", COMMAND % probation_s, "kv", "exec", *words, *options, "--", "sh", "-c", SERVER],
+                env=os.environ | login | {"NAME": name}, cwd=self.directory, text=True, stdin=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+            )  # fmt: skip
+            self.stack.enter_context(process)
+            self.stack.callback(process.terminate)
+        self.await_readers(*["current"] * len(names))
+
+    def await_readers(self, *texts):
+        """Wait until each text is in the state or in the explanation of another reader, and return these readers."""
+
+        def describe(one):
+            return f"{one['state']}: {one['reason']}{one['postponed']}"
+
+        def match():
+            found[:] = self.system.request(base.Verb.KV_READERS, readers.ListReaders(prefix=self.folder))["readers"]
+            orders = itertools.permutations(found) if len(found) == len(texts) else ()
+            return next((order for order in orders if all(map(str.__contains__, map(describe, order), texts))), None)
+
+        found = []
+        return conditions.until(match, lambda: f"the readers are {texts}, not {found}")
+
+    def starts_with(self, values):
+        lines = (self.directory / "starts").read_text().splitlines()
+        return [name for name, used in map(str.split, lines) if used == values]
+
+
+@pytest.fixture
+def service(system, tmp_path):
+    with contextlib.closing(system.client()) as client, contextlib.ExitStack() as stack:
+        yield Service(system, client, tmp_path, stack)
+
+
+def test_one_replica_tries_new_keys_or_a_rotated_secret_and_the_others_follow(service):
+    def rotate(password):
+        service.system.request(base.Verb.SECRET_PUT, secrets.Put(name=f"{service.folder}password", value=password))
+
+    rotate(b"-1")
+    service.open_gate("good-1")
+    service.start("abc", "--secrets", service.folder, "--ready-timeout", "10m")
+    for change, values in ((lambda: service.put("new"), "new-1"), (lambda: rotate(b"-2"), "new-2")):
+        change()
+        *queued, first = service.await_readers("after the restart of", "after the restart of", "waiting")
+        assert all(f"(pid {first['pid']})" in one["postponed"] for one in queued)
+        conditions.until(lambda values=values: service.starts_with(values))
+        assert (len(service.starts_with(values)), len(list(service.directory.glob("up-*")))) == (1, 2)
+        service.open_gate(values)
+        service.await_readers("current", "current", "current")
+        assert sorted(service.starts_with(values)) == list("abc")
+
+
+def test_the_others_do_not_try_what_the_first_replica_has_rejected(service):
+    service.start("abc")
+    service.put("wrong")
+    first, *others = service.await_readers("rejected: the program exited", "rejected: not tried", "rejected: not tried")
+    assert all(f"(pid {first['pid']}) has rejected" in one["reason"] for one in others)
+    conditions.until(lambda: len(service.starts_with("good")) == 4)
+    service.put("good")
+    service.await_readers("current", "current", "current")
+    assert service.starts_with("wrong") == service.starts_with("good")[3:] * 2
+
+
+def test_a_replica_that_is_down_needs_no_turn_and_keeps_the_last_ready_one_up(service):
+    service.start("ab", probation_s=0)
+    (service.directory / "up-a").unlink()
+    conditions.until(lambda: any(turn.ready_s is None for turn in reported_turns(service)))
+    service.put("new")
+    conditions.until(lambda: service.starts_with("new"))
+    service.await_readers("its turn comes after", "waiting")
+    assert service.starts_with("new") == ["a"]
+    service.processes["a"].terminate()
+    conditions.until(lambda: service.starts_with("new") == ["a", "b"])
+
+
+def reported_turns(service):
+    table = service.system.mic.ctx.component(kv_readers.Reports).table
+    return [entry.ack.turn for entry in list(table.by_folder[f"/kv/{service.folder}"].values())]
+
+
+def test_with_an_older_coordinator_the_replicas_warn_and_restart_together(service, monkeypatch):
+    names = set(readers.Ack.__struct_fields__) - {"turn", "ready_timeout_s"}
+    old = msgspec.defstruct("Ack", [(name, object, None) for name in names], forbid_unknown_fields=True)
+    decode = msgspec.json.decode
+
+    def decode_as_before(body, **options):
+        if options.get("type") is readers.Ack:
+            decode(body, type=old)
+        return decode(body, **options)
+
+    monkeypatch.setattr(msgspec.json, "decode", decode_as_before)
+    service.start("ab")
+    assert "older than 0.12.0" in service.processes["a"].stderr.readline()
+    service.put("new")
+    conditions.until(lambda: len(service.starts_with("new")) == 2)
+    service.open_gate("new")
+    assert all(one["restarts"] for one in service.await_readers("current", "current"))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--turns web --ready true",
+        "--restart --turns web",
+        "--restart --ready true --turns web --spread 1m",
+        "--restart --ready true --turns web --dir .",
+        "--restart --ready true --turns=",
+        "--restart --ready true --turns --stop-scope=main",
+        f"--restart --ready true --turns {'x' * 500}",
+    ],
+)
+def test_turns_that_cannot_have_their_effect_are_rejected(tmp_path, options):
+    done = terminal.Terminal(tmp_path).run("kv", "exec", "web/", *options.split(), "--", "false")
+    assert (done.exit, "--" in done.stderr) == (exits.Exit.USAGE, True)

@@ -1,0 +1,158 @@
+"""Replicas that take turns keep their service up through any changes, and all get good values in the end."""
+
+import math
+
+import hypothesis
+import pytest
+from hypothesis import strategies
+
+from coordinator.host import settings_fallback
+from coordinator.propagation.keys import reader_table
+from tests.simulation import replica_turns
+from tiercast.api import readers
+
+PAUSES_S = strategies.sampled_from([0.5, 2, 9, 25, 70])
+NEVER_READY = ("exits", "hangs")
+
+
+def draw_steps(*names):
+    return strategies.lists(
+        strategies.tuples(strategies.sampled_from(names), strategies.integers(0, 11), PAUSES_S), max_size=8
+    )
+
+
+def perform(service, step, index):
+    pod = service.pods[index % len(service.pods)]
+    match step:
+        case "back":
+            service.newest = service.good
+        case "failover":
+            service.fail_over()
+        case "lose_responses":
+            service.lost_responses = index
+        case "crash":
+            pod.exit_at = service.now
+        case "cut":
+            pod.is_connected = not pod.is_connected
+        case "kill" | "replace":
+            service.remove_pod(pod, is_killed=step == "kill")
+            service.add_pod()
+        case _:
+            service.change(step)
+
+
+def holder_of(service):
+    (pod,) = (one for one in service.pods if one.is_in_turn)
+    return pod
+
+
+@hypothesis.given(
+    strategies.sampled_from([2, 3, 5, 9]), draw_steps("good", *NEVER_READY, "back", "failover", "lose_responses")
+)
+def test_at_most_a_quarter_is_down_whatever_happens_to_the_values_and_the_coordinator(size, steps):
+    service = replica_turns.Service(size)
+    for step, index, pause_s in steps:
+        perform(service, step, index)
+        service.wait(pause_s)
+    assert service.fewest_serving >= size - max(1, size // 4)
+
+
+@hypothesis.given(
+    strategies.sampled_from([1, 2, 3, 8]),
+    draw_steps(*replica_turns.KINDS, "back", "failover", "lose_responses", "crash", "cut", "kill", "replace"),
+)
+def test_every_replica_gets_good_values_after_the_faults_have_ended(size, steps):
+    service = replica_turns.Service(size)
+    for step, index, pause_s in steps:
+        perform(service, step, index)
+        service.wait(pause_s)
+    for pod in service.pods:
+        pod.is_connected = True
+    service.change("good")
+    service.wait(reader_table.SILENT_S + 30 + size * 10)
+    assert service.is_converged
+
+
+@pytest.mark.parametrize("kind", [*NEVER_READY, "exits_soon"])
+@pytest.mark.parametrize("size", [2, 3, 12])
+def test_a_wrong_value_costs_one_replica_including_its_retries_and_a_failover(kind, size):
+    service = replica_turns.Service(size)
+    service.change(kind)
+    service.wait(5)
+    service.fail_over()
+    service.wait(settings_fallback.RETRIES_S[0] + 120)
+    (name,) = service.stopped_for["1"]
+    assert service.fewest_serving == size - 1
+    untried = [pod.taker.rejection for pod in service.pods if pod.name != name]
+    assert untried == [f"not tried, because {name} (pid 0) has rejected these values"] * (size - 1)
+    service.newest = service.good
+    service.wait(1)
+    assert (service.is_converged, service.stopped_for["0"]) == (True, set())
+
+
+def test_fifty_replicas_need_six_turns():
+    service = replica_turns.Service(50)
+    service.change("good")
+    service.wait(6 * (replica_turns.START_S + 3) + 10)
+    assert (service.is_converged, service.most_in_turn) == (True, 12)
+
+
+def test_a_single_replica_restarts_at_once():
+    service = replica_turns.Service(1)
+    service.change("good")
+    service.wait(replica_turns.START_S + 2)
+    assert service.is_converged
+
+
+def test_the_last_ready_replica_waits_until_the_other_one_is_stopped():
+    service = replica_turns.Service(2)
+    ready, broken = service.pods
+    broken.start = lambda start=broken.start: (start(), setattr(broken, "ready_at", math.inf))
+    broken.exit_at = service.now
+    service.wait(1)
+    service.change("good")
+    service.wait(2 * readers.TURN_S)
+    assert service.fewest_serving == 1
+    service.remove_pod(broken, is_killed=False)
+    service.wait(replica_turns.START_S + 2)
+    assert ready.fallback.in_use == service.newest
+
+
+def test_a_replica_does_not_rely_on_one_that_was_killed_just_before_the_change():
+    service = replica_turns.Service(2)
+    service.pods[0].report(service.now)
+    service.remove_pod(service.pods[0], is_killed=True)
+    service.change("good")
+    service.wait(reader_table.SILENT_S - 1)
+    assert not service.stopped_for
+    service.wait(replica_turns.START_S + 3)
+    assert service.is_converged
+
+
+def test_no_turn_begins_while_a_replica_is_suspect():
+    service = replica_turns.Service(3)
+    service.change("good")
+    service.wait(3)
+    first = holder_of(service)
+    service.wait(20)
+    first.exit_at = service.now
+    service.wait(replica_turns.START_S + 20)
+    assert (first.serves, first.fallback.is_undecided, len(service.stopped_for["1"])) == (True, True, 2)
+    service.wait(30)
+    assert service.is_converged
+
+
+@pytest.mark.parametrize("remedy", ["none", "other values", "a successor that works"])
+def test_a_dead_holder_delays_the_values_that_may_have_killed_it(remedy):
+    service = replica_turns.Service(3)
+    service.change("good")
+    service.wait(3)
+    service.remove_pod(holder_of(service), is_killed=True)
+    service.wait(readers.TURN_S - 60 if remedy == "none" else 60)
+    assert service.fewest_serving == 2
+    if remedy == "other values":
+        service.change("good")
+    elif remedy != "none":
+        service.add_pod()
+    service.wait(100)
+    assert service.is_converged
