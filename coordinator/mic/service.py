@@ -19,7 +19,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import document_pair
 from coordinator.domains import accounts
-from coordinator.host import logs
+from coordinator.host import logs, ticks
 from coordinator.mic import dispatch
 from coordinator.mic.backup import export, losses, memberships
 from coordinator.mic.config import drafts, returning, running_system
@@ -59,6 +59,7 @@ RETIRE_CHECK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
 """Operations that need no user's token, because the connection has authenticated the role."""
 SETTLE_POLL_S = 0.1
+LEASE_CHECK_S = 0.1  # only while a renewal is in progress
 ANSWERED_S = 0.1  # sending a response takes about a millisecond
 AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
 _AFTER_WAIT = (kv_types.Watched, kv_types.Turn, readers.Readers)
@@ -96,12 +97,12 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
 
 
 async def _renew_in_time(leader: leadership.Leadership) -> None:
-    """Raise `TimeoutError` if the lease ends first. It may grow during the wait, if the store's disks become slow."""
-    while True:
-        with anyio.move_on_after(leader.left_s):
+    """Raise `TimeoutError` if the lease ends first. Its length follows the store's disks during the wait."""
+    if leader.left_s:
+        scope = anyio.CancelScope()
+        with scope, ticks.poll_in_background(lambda: not leader.left_s, LEASE_CHECK_S, scope.cancel):
             return await _renew_with_retries(leader)
-        if not leader.left_s:
-            raise TimeoutError
+    raise TimeoutError
 
 
 async def _renew_with_retries(leader: leadership.Leadership) -> None:

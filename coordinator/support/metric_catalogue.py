@@ -162,7 +162,7 @@ SYSTEM = {
     "store_database_bytes": Metric("With a store in etcd, the size of its database file"),
     "store_database_quota_bytes": Metric("With a store in etcd, the size at which etcd rejects all writes"),
     "store_slow_response_seconds": Metric(
-        "With a store in etcd, its longest response time in the last five minutes, or 0 if it was not slow"
+        "With a store in etcd, its longest response time in the last 20 s, or 0 if it was not slow"
     ),
     "kv_size_bytes": Metric("The size of the keys and values in the key-value store"),
     "kv_quota_bytes": Metric("The quota for the size of the keys and values"),

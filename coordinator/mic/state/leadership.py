@@ -119,8 +119,8 @@ class Leadership:
         self._factor = 1
         """The `lease_factor` of the current lease."""
         self._until = 0.0
-        self._delay_s = 0.0
-        """The store's `lease_delay_s` at the last renewal, which may have been late by that much."""
+        self._late_s = 0.0
+        """The time beyond `_until` that is needed for the next renewal, because slow disks have delayed the last."""
         self._verified_revision = 0
         """The revision at which this leader has last recorded that the store is intact, or 0."""
         self.is_alone = True
@@ -158,10 +158,17 @@ class Leadership:
         )
 
     async def _record_lease(self, lease: int, begun: float, factor: int = 1) -> None:
-        self._lease, self._factor, self._until = lease, factor, begun + factor * ACTS_S
-        self._delay_s = self._current_delay_s
+        self._lease, self._factor = lease, factor
+        self._record_renewal(begun)
         status = None if isinstance(self._store, port.External) else await self._store.status()
         self.is_alone = status is not None and len(status.members) == 1 and not status.shared
+
+    def _record_renewal(self, begun: float) -> None:
+        """The store restarts the lease's timer only after its slow syncs, so a late renewal still leaves time for the
+        next one, even if the store stops lengthening leases in between.
+        """
+        self._until = begun + self._factor * ACTS_S
+        self._late_s = max(0.0, min(self._delay_s, self._clock.monotonic() + 2 * RENEW_S - self._until))
 
     @functools.cached_property
     def guard(self) -> commands.Compare:
@@ -184,17 +191,19 @@ class Leadership:
 
     @property
     def left_s(self) -> float:
-        """Return the seconds for which this coordinator may still act as the leader without renewing its lease."""
+        """Return the seconds for which this coordinator may still act as the leader without renewing its lease.
+        While the store lengthens leases, the time can grow or shrink at any moment.
+        """
         if self.over:
             return 0.0
         if self.is_alone:
             return math.inf
-        if (left_s := self._until + self._delay_s - self._clock.monotonic()) > 0:
+        if (left_s := self._until - self._clock.monotonic()) > 0:
             return left_s
-        return max(0.0, left_s - self._delay_s + self._current_delay_s)
+        return max(0.0, left_s + max(self._late_s, self._delay_s))
 
     @property
-    def _current_delay_s(self) -> float:
+    def _delay_s(self) -> float:
         return 0.0 if self._replica is None else self._replica.lease_delay_s
 
     async def renew(self) -> None:
@@ -204,7 +213,7 @@ class Leadership:
             await self._store.keep_alive(self._lease)
         except errors.NotFoundError:
             await self._reacquire_lease()
-        self._until, self._delay_s = begun + self._factor * ACTS_S, self._current_delay_s
+        self._record_renewal(begun)
 
     async def resize_lease(self) -> None:
         """Replace the lease if the store's speed calls for another time to live. Raises `DeposedError` if the

@@ -155,6 +155,14 @@ def slow_down_all_disks(system, rng):
     _slow_down(system, rng, outage_system.MICS, rng.choice((0.2, 0.5, 1.0, 2.0)))
 
 
+def pause_etcd(system, rng):
+    """All members of etcd stall, which ends in an election."""
+    if system.etcd is not None:
+        system.etcd.freeze(*outage_system.MICS)
+        time.sleep(rng.uniform(*CUT_S))
+        system.etcd.thaw(*outage_system.MICS)
+
+
 def cut_off_relays(system, rng):
     """The branch loses its line, and with it the program that runs there."""
     pairs = [(near, far) for near in systems.BRANCH for far in outage_system.MICS]
@@ -205,7 +213,11 @@ FAULTS = {
     "kill a shop": kill_shop,
     "restart a shop": restart_shop,
 }
-SLOW_DISKS = {"slow down one disk": slow_down_one_disk, "slow down all disks": slow_down_all_disks}
+SLOW_DISKS = {
+    "slow down one disk": slow_down_one_disk,
+    "slow down all disks": slow_down_all_disks,
+    "pause etcd": pause_etcd,
+}
 """A disk counts as slow only after several seconds, so a short drill leaves these faults out."""
 PROCEDURES = {
     "restore a copy": restore_copy,

@@ -95,7 +95,7 @@ class Gateway:
         return CALL_S + self.patience_s + 4 * self.slow_s
 
     def probe_latency(self) -> None:
-        """Find out in the background whether an etcd that has missed a deadline is slow or unavailable."""
+        """Measure in the background how long etcd needs for a write, without the usual deadline."""
         if self.latency is not None and (self._probing is None or self._probing.done()):
             self._probing = asyncio.ensure_future(self._probe_latency())
 
@@ -116,6 +116,8 @@ class Gateway:
         if self.latency is not None:
             now = self.clock.monotonic()
             self.latency.record(now - begun - len(body) / BYTES_A_SECOND, now)
+            if self.latency.begin_measurement(now):
+                self.probe_latency()
 
     @property
     def revision(self) -> int:

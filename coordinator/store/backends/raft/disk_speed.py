@@ -28,6 +28,7 @@ SEVERE_S: Final = 0.4
 # Leases allow for syncs up to `LEASE_SYNC_S`. Above it, they get the time of two writes, which take up to four syncs.
 LEASE_SYNC_S: Final = 0.2
 LEASE_SYNCS: Final = 8
+SYNC_GAP_S: Final = 2.0  # a member that can take part in an election starts its next sync within this time
 MAX_SYNC_S: Final = 5.0  # no timeout allows for more
 SYNC_BYTES: Final = 1024 * 1024  # a larger write counts as several syncs
 _LONGEST_S: Final = operator.attrgetter("longest_s")
@@ -56,6 +57,7 @@ class DiskSpeeds:
     def __init__(self, member: str, majority: int) -> None:
         self._member, self._majority = member, majority
         self._recent_s: deque[float] = deque(maxlen=RECENT_SYNCS)
+        self._next_slow_sync_by = 0.0
         self.own: messages.SyncTimes | None = None
         self.others: dict[str, messages.SyncTimes] = {}
         """The times of the other members that are responding to the leader."""
@@ -64,6 +66,7 @@ class DiskSpeeds:
 
     def record_sync(self, duration_s: float, now: float) -> None:
         self._recent_s.append(duration_s)
+        self._next_slow_sync_by = now + SYNC_GAP_S + 2 * duration_s if duration_s >= LEASE_SYNC_S else 0.0
         longest_s = max(self._recent_s)
         if longest_s < SLOW_S or len(slow := sorted(one for one in self._recent_s if one >= SLOW_S)) < SLOW_SYNCS:
             self.own, self.slow_since = messages.SyncTimes(longest_s), None
@@ -133,6 +136,14 @@ class DiskSpeeds:
             return 0.0
         sync_s = sorted(map(_LONGEST_S, (self.own, *self.others.values())))[self._majority - 1]
         return LEASE_SYNCS * min(MAX_SYNC_S, sync_s) if sync_s >= LEASE_SYNC_S else 0.0
+
+    def reliable_lease_delay_s(self, now: float, *, has_leader: bool) -> float:
+        """Return the part of `lease_delay_s` on which the holder of a lease may rely.
+
+        Without a leader, a member cannot learn that the other disks have recovered. It then relies on the delay only
+        while it keeps syncing slowly itself, as it does in an election on slow disks.
+        """
+        return self.lease_delay_s if has_leader or now < self._next_slow_sync_by else 0.0
 
     def write_sync_s(self, leader: str | None) -> float:
         """Return the sync time of the slowest disk for which a write through this member waits, or 0 if no such disk is

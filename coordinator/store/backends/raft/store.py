@@ -100,7 +100,8 @@ class RaftStore:
 
     @property
     def lease_delay_s(self) -> float:
-        return self._member.core.speeds.lease_delay_s
+        core = self._member.core
+        return core.speeds.reliable_lease_delay_s(self._clock.monotonic(), has_leader=core.leader is not None)
 
     def has_failed(self, server: names.ServerId) -> bool:
         return any(map(self._member.has_failed, self._members_on(server)))

@@ -75,6 +75,16 @@ def test_leases_grow_only_if_no_majority_is_fast():
     assert disk.speeds.lease_delay_s == disk_speed.LEASE_SYNCS
 
 
+def test_a_member_without_a_leader_relies_on_longer_leases_only_while_its_own_syncs_are_slow():
+    disk = Disk(messages.SyncTimes(0.5), messages.SyncTimes(0.5))
+    disk.sync(0.5)
+    assert disk.speeds.reliable_lease_delay_s(disk.now + 2.0, has_leader=False) == 4.0
+    assert not disk.speeds.reliable_lease_delay_s(disk.now + 3.3, has_leader=False)
+    disk.sync(0.001)
+    assert not disk.speeds.reliable_lease_delay_s(disk.now, has_leader=False)
+    assert disk.speeds.reliable_lease_delay_s(disk.now, has_leader=True) == 4.0
+
+
 def test_a_stalled_leader_transfers_leadership_to_a_follower_that_reports_no_times_without_writing():
     node = scenario.leader(1)
     response = messages.AppendResponse(node.term, success=True, index=node.log.last_index, round=0)

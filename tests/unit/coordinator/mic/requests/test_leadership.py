@@ -104,9 +104,22 @@ async def test_the_leader_relies_on_its_lease_for_longer_while_the_store_lengthe
     assert held.left_s == pytest.approx(3.0)
     await held.renew()
     replica.lease_delay_s = 0.0
-    assert held.left_s == pytest.approx(leadership.ACTS_S + 4.0), "the last renewal may have been slow"
+    world.clock.now += leadership.ACTS_S
+    assert not held.left_s, "the store no longer grants the longer lease"
+
+
+@world_of
+async def test_a_slow_renewal_leaves_time_for_the_next_one_when_the_disks_recover(world: World) -> None:
+    held = await world.take(world.three)
+    replica = held._replica = types.SimpleNamespace(lease_delay_s=8.0)
+
+    async def keep_alive_slowly(_lease: int) -> None:
+        world.clock.now += 4.0
+
+    held._store = types.SimpleNamespace(keep_alive=keep_alive_slowly)
     await held.renew()
-    assert held.left_s == pytest.approx(leadership.ACTS_S)
+    replica.lease_delay_s = 0.0
+    assert leadership.RENEW_S < held.left_s < leadership.ACTS_S
 
 
 @world_of
