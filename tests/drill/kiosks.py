@@ -14,7 +14,8 @@ sleep 2
 case $FLAGS_KIOSK_MODE in exits) echo unusable mode; exit 1;; hangs) exec sleep infinity;; esac
 for second in $(seq 100000); do
   echo "$FLAGS_KIOSK_MODE $VERSION" > "$0"; sleep 1
-  [ "$FLAGS_KIOSK_MODE $second" != "exits-late 5" ] || exit 1
+  case "$FLAGS_KIOSK_MODE $second" in "exits-late 5" | "exits-later 40") exit 1;; esac
+  [ ! -e "$0.crash" ] || { rm "$0.crash"; exit 1; }
 done
 """
 
@@ -25,8 +26,8 @@ def _choices(chain):
     return [(name, wrong) for name in chain.branches if chain.is_calm(name) for wrong in WRONG_VALUES]
 
 
-def role(chain, version):
-    file = f"{chain.root}/kiosk-{{server}}"
+def role(chain, version, name="kiosk"):
+    file = f"{chain.root}/{name}-{{server}}"
     params = {
         "command": ["sh", "-c", KIOSK, file],
         "environment": {"VERSION": version},
