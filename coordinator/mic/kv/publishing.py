@@ -16,9 +16,10 @@ from coordinator.config import core_params, model, published_keys, site_heartbea
 from coordinator.hop import link
 from coordinator.hop.keys import service
 from coordinator.mic.keyspace import folder_keys, history_recorder
+from coordinator.mic.keyspace.stages import withdrawals
 from coordinator.mic.kv import relay_grants
 from coordinator.mic.request import context
-from coordinator.mic.state import keys
+from coordinator.mic.state import holds, keys
 from coordinator.propagation.keys import flow, messages, origin, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
@@ -138,7 +139,7 @@ class Publisher:
     async def _follow_document(self) -> None:
         granted: tuple[object, object] = None, None
         while True:
-            self.sites()
+            self._update_withdrawals()
             state = self._ctx.state
             if granted[0] is state.expanded and granted[1] is state.prepared:
                 await self._ctx.notifier.wait_for_change()
@@ -163,6 +164,16 @@ class Publisher:
         self._has_grants = True
         self._sign_again(changed)
 
+    def _update_withdrawals(self) -> None:
+        """Tell the frozen sites which of their values have been withdrawn."""
+        ctx, sites = self._ctx, self.sites()
+        frozen = {one.site for one in holds.unexpired_holds(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)}
+        records = ctx.kv.owned.staged.values() if ctx.kv is not None and frozen else ()
+        known = (one for stored in records for one in stored.record.withdrawals)
+        old, new = self._signer.withdrawals, withdrawals.by_frozen_site(known, frozen, ctx.state.version.generation)
+        self._signer.withdrawals = new
+        self._sign_again([site for site in old.keys() | new.keys() if site in sites and old.get(site) != new.get(site)])
+
     def _sign_again(self, sites: list[names.SiteName]) -> None:
         if self.origin is not None:
             self.origin.confirm(sites)
@@ -173,6 +184,7 @@ class Publisher:
         for turn in itertools.count(1):
             await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
             await self._update_grants()
+            self._update_withdrawals()
             due = [site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))]
             for start in range(0, len(due), CONFIRMED_AT_ONCE):
                 if start:

@@ -10,11 +10,13 @@ from typing import Final
 import msgspec
 
 from coordinator.mic.keyspace.sites import sections
+from coordinator.mic.keyspace.stages import withdrawals
 from coordinator.store import commands, port
 from tiercast.api import staged_changes
 
 EARLIER: Final = 10  # outcomes of previous changes
 CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
+_Withdrawal = withdrawals.Withdrawal  # within `Record`, a field hides the module
 
 
 class Content(msgspec.Struct, frozen=True):
@@ -61,13 +63,17 @@ class Record(msgspec.Struct, frozen=True):
     """The digests of the programs that restarted often with the previous values."""
     roles: tuple[bytes, ...] = ()
     """The digests of the roles that worked with the previous values, also of those that do not report."""
+    deliveries: tuple[int, ...] = ()
+    """The revision at which each stage has begun. The transaction that begins a stage stores it as 0."""
+    withdrawals: tuple[_Withdrawal, ...] = ()
+    """Those of this change and of the previous ones. They outlast the change, because a server may be offline."""
 
     def with_change(self, **fields: object) -> "Record":
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 
     def ended(self, wall: float, **fields: object) -> "Record":
         change = self.with_change(ended=wall, **fields).change
-        return Record(change, self.generation, self.key_count, self.has_sections)
+        return Record(change, self.generation, self.key_count, self.has_sections, withdrawals=self.withdrawals)
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Record)
@@ -82,7 +88,12 @@ class Stored:
 
     @functools.cached_property
     def record(self) -> Record:
-        record = _DECODER.decode(self._data)
+        record, replace = _DECODER.decode(self._data), msgspec.structs.replace
+        record = replace(
+            record,
+            deliveries=tuple(one or self.revision for one in record.deliveries),
+            withdrawals=tuple(replace(one, end=one.end or self.revision) for one in record.withdrawals),
+        )
         is_commit = record.change.state == staged_changes.RUNNING and record.change.is_written
         return record.with_change(revision=self.revision) if is_commit else record
 

@@ -19,7 +19,7 @@ from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.mic.keyspace import history_recorder, owned_folders, schema_problems, transactions
 from coordinator.mic.keyspace.sites import effects, evaluation, resolution, sections, validation
-from coordinator.mic.keyspace.stages import inverse, record
+from coordinator.mic.keyspace.stages import inverse, record, withdrawals
 from coordinator.mic.kv import guarded, site_changes
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import event_log, keys, records
@@ -167,12 +167,13 @@ class Folder:
                 cause += ", and the values stay in the folder" if last.change.is_written else ""
                 last = last.ended(new.change.started, state=staged_changes.SUPERSEDED, cause=cause)
             new = new.with_change(earlier=record.outcomes(last.change))
+            new = msgspec.structs.replace(new, withdrawals=withdrawals.keep_latest(last.withdrawals, record.EARLIER))
         await self._write(new, await anyio.to_thread.run_sync(self._release_pilots))
         self.event = new.change, f"started with {wording.count(len(new.change.stages), 'stage')}"
 
     async def deliver(self, new: record.Record, candidate: Candidate) -> None:
         """Give the change to the sites of the current stage or, in the last stage, write it to the folder."""
-        new = new.with_change(is_delivered=True)
+        new = msgspec.structs.replace(new.with_change(is_delivered=True), deliveries=(*new.deliveries, 0))
         if new.change.is_in_last_stage:
             await self._write(new, candidate, new.change.author)
         else:
@@ -241,6 +242,14 @@ class Folder:
                 f"the earlier settings are invalid at {effects.format_sites(kept)}, where the change may stay in part"
             )
             ended = ended.with_change(notes=(note, *ended.change.notes))
+        if ended.change.state != staged_changes.SUPERSEDED:  # another write obeys a freeze
+            own = self.running.record
+            stages = zip(own.change.stages, own.deliveries, strict=False)
+            firsts = {site: first for stage, first in stages for site in stage.sites}
+            found = await anyio.to_thread.run_sync(
+                withdrawals.find, candidate.outcome, firsts, own.change.revision, own.generation
+            )
+            ended = msgspec.structs.replace(ended, withdrawals=(*ended.withdrawals, *found))
         await self._write(ended, candidate, account)
         return ended
 

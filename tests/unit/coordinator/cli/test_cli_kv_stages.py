@@ -9,7 +9,7 @@ from aetcd.rpc import rpc_pb2
 from coordinator.api.etcd import forwarded_writes
 from coordinator.cli.commands.keys.settings import kv_readers, kv_stages
 from coordinator.config.rules import versions
-from coordinator.mic.keyspace.stages import verdicts
+from coordinator.mic.keyspace.stages import verdicts, withdrawals
 from coordinator.mic.problems import of_site_values, of_staged_settings
 from coordinator.mic.request import change_events
 from coordinator.mic.settings import server_readers
@@ -410,6 +410,24 @@ async def test_compare_and_swap_works_at_the_pilots_etcd_port_after_going_back(w
     await world.end()
     seen = (await world.snapshot("b1")).get(b"/kv/till/printer/port")
     assert [await swap(site) for site in ("b3", "b1", "b1")] == [False, True, False]
+
+
+@pytest.mark.parametrize(("stages", "sites"), [(("site:b1",), ["b1"]), ((), ["b1", "b5"])])
+async def test_a_frozen_site_learns_at_which_revisions_it_has_had_withdrawn_values(world, stages, sites):
+    pause_at(world, "b1", tax="7")
+    sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "20"}}
+    await world.start({}, stages, sections=sections)
+    await world.reach(1)
+    first = (await world.snapshot("b1")).get(b"/kv/till/tax").mod_revision
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
+    end = (await world.snapshot("b1")).get(b"/kv/till/tax").mod_revision
+    await world.start({"banner": "Hello"}, ())
+    assert (await world.end()).state == "passed"
+    known = world.served.ctx.kv.owned.staged[b"/kv/till/"].record.withdrawals
+    generation, frozen = world.served.ctx.state.version.generation, {"b1", "b3", "b5"}
+    expected = dict.fromkeys(sites, (messages.Withdrawal("/kv/till/", first, end),))
+    assert withdrawals.by_frozen_site(known, frozen, generation) == expected
+    assert withdrawals.by_frozen_site(known, frozen, generation + 1) == {}
 
 
 async def test_a_problem_opens_if_the_earlier_schema_forbids_a_later_write(world):
