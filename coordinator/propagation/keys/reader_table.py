@@ -164,6 +164,7 @@ class Found(NamedTuple):
             running_s=max(0.0, now - self.entry.first_reported_at), is_unobserved=carrier is None or carrier.has_ended,
             failed_ago_s=_ages(host.failures, now) if host else (),
             replaced_ago_s=_ages(host.replacements, now) if host else (),
+            awaits_turn=ack.awaits_turn, ready_timeout_s=ack.ready_timeout_s,
         )  # fmt: skip
 
 

@@ -106,7 +106,8 @@ def test_one_replica_tries_new_keys_or_a_rotated_secret_and_the_others_follow(se
     for change, values in ((lambda: service.put("new"), "new-1"), (lambda: rotate(b"-2"), "new-2")):
         change()
         *queued, first = service.await_readers("after the restart of", "after the restart of", "waiting")
-        assert all(f"(pid {first['pid']})" in one["postponed"] for one in queued)
+        assert all(one["awaits_turn"] and f"(pid {first['pid']})" in one["postponed"] for one in queued)
+        assert (first["awaits_turn"], first["ready_timeout_s"]) == (False, 600)
         conditions.until(lambda values=values: service.starts_with(values))
         assert (len(service.starts_with(values)), len(list(service.directory.glob("up-*")))) == (1, 2)
         service.open_gate(values)
@@ -118,7 +119,7 @@ def test_the_others_do_not_try_what_the_first_replica_has_rejected(service):
     service.start("abc")
     service.put("wrong")
     first, *others = service.await_readers("rejected: the program exited", "rejected: not tried", "rejected: not tried")
-    assert all(f"(pid {first['pid']}) has rejected" in one["reason"] for one in others)
+    assert all(one["awaits_turn"] and f"(pid {first['pid']}) has rejected" in one["reason"] for one in others)
     conditions.until(lambda: len(service.starts_with("good")) == 4)
     service.put("good")
     service.await_readers("current", "current", "current")

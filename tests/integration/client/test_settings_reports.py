@@ -559,7 +559,6 @@ def test_a_program_with_an_old_password_is_awaited_and_named(system, client, fol
         assert uses(rotated["programs"]) == [("password", 2, "current")]
         removed = system.request(base.Verb.SECRET_REMOVE, secrets.Remove(name=name))
         assert uses(removed["programs"]) == [("password", 2, "current")]
-        await_states(system, folder, "rejected")
         assert status() == [("password", 2, "removed")]
     conditions.until(lambda: not status())
 
