@@ -29,7 +29,7 @@ SCHEMA_COST: Final = 200_000  # keys; a schema counts against the rate limit lik
 _FALSE: Final = commands.compare_absent(keys.TERM)
 
 
-class Change(NamedTuple):
+class SchemaUpdate(NamedTuple):
     """A valid request to change the schema of a folder. `schema` is None for a removal."""
 
     prefix: bytes
@@ -44,10 +44,10 @@ class Change(NamedTuple):
         return not stored.equals(self.schema) if stored and self.schema else stored is not self.schema
 
 
-NO_CHANGE: Final = Change(b"", None)
+NO_CHANGE: Final = SchemaUpdate(b"", None)
 
 
-async def parse_change(request: kv.SchemaChange, within: bytes) -> Change:
+async def parse_change(request: kv.SchemaChange, within: bytes) -> SchemaUpdate:
     """Raises `UsageError` if the schema is invalid, or if its folder does not have the prefix `within`."""
     prefix = key_access.full_prefix(key_access.decode_text(request.prefix, ""))
     if not prefix.startswith(keys.KV) or prefix == keys.KV or not prefix.endswith(b"/"):
@@ -59,11 +59,11 @@ async def parse_change(request: kv.SchemaChange, within: bytes) -> Change:
         raise errors.UsageError(f"the schema's folder must lie within {upward_keys.format_key(within)}")
     key_access.full_key(keys.folder_record(keys.KV_SCHEMAS, prefix))
     if request.text is None:
-        return Change(prefix, None)
+        return SchemaUpdate(prefix, None)
     schema = owned_folders.Schema(prefix, key_access.decode_text(request.text, ""))
     await schema.prepare()
     schema.text = await anyio.to_thread.run_sync(lambda: msgspec.json.format(schema.text, indent=-1))
-    return Change(prefix, schema)
+    return SchemaUpdate(prefix, schema)
 
 
 async def commit(
@@ -115,7 +115,7 @@ def _changed_site_folders(
     space: transactions.Keyspace,
     prefix: bytes,
     success: Sequence[commands.Operation],
-    change: Change,
+    change: SchemaUpdate,
     request: site_values.SectionsChange | msgspec.UnsetType,
 ) -> dict[bytes, Sequence[site_values.NewSection] | None]:
     """Return the folders with values by site that a transaction changes, with their new sections if there are any. If
@@ -158,7 +158,7 @@ def _check_shape(request: kv.Txn, guard: kv.FolderGuard, branches: transactions.
             raise errors.UsageError(f"the transaction writes {upward_keys.format_key(one.key)}, outside its `folder`")
 
 
-def check_rights(ctx: context.RequestContext, caller: context.Caller, change: Change) -> None:
+def check_rights(ctx: context.RequestContext, caller: context.Caller, change: SchemaUpdate) -> None:
     shown = upward_keys.format_key(change.prefix)
     key_access.Rights(caller.person, ctx.master_domain).check_write(change.prefix)
     if not caller.person.has_added_right(scopes.SCHEMA, change.prefix.decode()):
@@ -186,7 +186,7 @@ async def is_unchanged(space: transactions.Keyspace, prefix: bytes, guard: kv.Fo
 
 
 async def check_result(
-    space: transactions.Keyspace, change: Change, success: Sequence[commands.Operation], *, is_complete: bool
+    space: transactions.Keyspace, change: SchemaUpdate, success: Sequence[commands.Operation], *, is_complete: bool
 ) -> None:
     """Raise `UsageError` unless the puts, and all keys that a folder would have with a new schema, are valid."""
     puts = {one.key: one for one in success if isinstance(one, commands.Put)}

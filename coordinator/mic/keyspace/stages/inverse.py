@@ -31,7 +31,7 @@ class Present(NamedTuple):
     """The later versions of the sections, which end with the current one."""
 
 
-def invert(stored: record.Record, present: Present) -> tuple[record.Content, list[str]]:
+def invert(stored: record.Record, present: Present) -> tuple[record.FolderPatch, list[str]]:
     """Return what to write, and the names of the parts that stay because of later writes."""
     old, new = stored.old, stored.new
     kept = {name for name, value in new.values.items() if name in present.written or present.values.get(name) != value}
@@ -44,7 +44,7 @@ def invert(stored: record.Record, present: Present) -> tuple[record.Content, lis
     if old.sections is not None and new.sections is not None:
         text, selectors = _invert_sections(old.sections, new.sections, present.sections)
         names += (f"the section {one}" for one in selectors)
-    return record.Content(values, schema, text), names
+    return record.FolderPatch(values, schema, text), names
 
 
 def _invert_sections(old_text: bytes, new_text: bytes, later_texts: Sequence[bytes]) -> tuple[bytes, list[str]]:

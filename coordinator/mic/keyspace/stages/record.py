@@ -19,7 +19,7 @@ CLIENTS: Final = ""  # the site of the coordinator's clients, which read the bas
 _Withdrawal = withdrawals.Withdrawal  # within `Record`, a field hides the module
 
 
-class Content(msgspec.Struct, frozen=True):
+class FolderPatch(msgspec.Struct, frozen=True):
     """The parts of a folder that a change replaces."""
 
     values: dict[bytes, bytes | None] = {}
@@ -54,8 +54,8 @@ class Record(msgspec.Struct, frozen=True):
     has_sections: bool
     digest: bytes = b""
     """Identifies a repetition of the request. This field and the following ones are emptied when the change ends."""
-    new: Content = Content()
-    old: Content = Content()
+    new: FolderPatch = FolderPatch()
+    old: FolderPatch = FolderPatch()
     witnesses: tuple[Witness, ...] = ()
     unconfirmed: tuple[bytes, ...] = ()
     """The digests of the processes that had not confirmed the previous values."""

@@ -71,7 +71,7 @@ async def _plan(
         hint = "wait until the freeze ends, or apply an urgent fix without --stages and --auto-revert"
         raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
     await anyio.to_thread.run_sync(site_changes.record_writes, outcome)  # fails now if the table would be too large
-    old = record.Content(
+    old = record.FolderPatch(
         {name: outcome.before.base.values.get(name) for name in content.values},
         content.schema and schema.text,
         None if content.sections is None else outcome.before.sections.text,
@@ -130,7 +130,7 @@ def _name(request: staged_changes.NewChange, write: staged_changes.Write, folder
 
 async def _parse(
     ctx: context.RequestContext, writer: context.Caller | None, request: staged_changes.NewChange, folder: bytes
-) -> record.Content:
+) -> record.FolderPatch:
     owned, schema, text = steps.keyspace(ctx).owned, None, None
     values = {
         _name(request, one, folder): None if one.value is None else key_access.decode_text(one.value, request.encoding)
@@ -154,7 +154,7 @@ async def _parse(
         text = own.text if own.changes_from(stored) else None
     if not values and schema is None and text is None:
         raise errors.UsageError("the change is empty")
-    return record.Content(dict(sorted(values.items())), schema, text)
+    return record.FolderPatch(dict(sorted(values.items())), schema, text)
 
 
 async def _is_unchanged(ctx: context.RequestContext, request: staged_changes.NewChange, stored: sections.Base) -> bool:

@@ -57,14 +57,14 @@ class Candidate(NamedTuple):
 async def evaluate(
     ctx: context.RequestContext,
     folder: bytes,
-    content: record.Content,
+    content: record.FolderPatch,
     *,
     is_return: bool = False,
     is_checked: bool = True,
 ) -> Candidate:
     """Raises `UsageError` if the result would break a schema, and the errors of `site_changes.evaluate_write`."""
     space, operations = keyspace(ctx), content.operations(folder)
-    change = guarded.Change(folder, owned_folders.Schema(folder, content.schema)) if content.schema else None
+    change = guarded.SchemaUpdate(folder, owned_folders.Schema(folder, content.schema)) if content.schema else None
     schema = change.schema if change else space.owned.schemas.get(folder)
     if schema is None:
         raise errors.RefusedError(f"{upward_keys.format_key(folder)} no longer has a schema of its own")
@@ -137,7 +137,7 @@ def _has_pilots_in_place(ctx: context.RequestContext, stored: record.Stored) -> 
     )
 
 
-class Folder:
+class HeldFolder:
     """A held folder, in which one step can be taken."""
 
     def __init__(
@@ -324,13 +324,13 @@ class Folder:
 @contextlib.asynccontextmanager
 async def hold(
     ctx: context.RequestContext, folder: bytes, caller: context.Caller | None = None
-) -> AsyncIterator[Folder]:
+) -> AsyncIterator[HeldFolder]:
     """Hold a folder for one step, and then record the step's event, which is audited if there is a caller."""
     space = keyspace(ctx)
     if (stored := space.owned.staged.get(folder)) and stored.is_running and stored.change.is_written:
         space.fence.note_unknown_outcome()  # so that the hold waits until the history has every earlier write
     async with space.hold(folder) as commit:
-        held = Folder(ctx, (await site_changes.read_content(space, folder))[0], commit)
+        held = HeldFolder(ctx, (await site_changes.read_content(space, folder))[0], commit)
         yield held
     if held.event is not None:
         await _announce(ctx, *held.event, caller)
