@@ -226,10 +226,13 @@ class World:
         return loud or [self.log(name) for name in self._addresses]
 
     def log_ends(self, lines: int) -> str:
-        """Return the last lines of the logs that are most likely to explain a failure."""
+        """Return the last lines of the logs that are most likely to explain a failure. Server agents and the processes
+        that copy the store are always included, because they can be stuck without a warning.
+        """
+        always = (*self.root.glob("logs/*.log"), *self.root.glob("*/logs/store-copy.log"))
         return "\n".join(
             f"--- {log}\n" + "\n".join(_read(log).decode(errors="replace").splitlines()[-lines:])
-            for log in self.telling_logs()
+            for log in sorted({*self.telling_logs(), *always})
         )
 
     # --- clean-up --------------------------------------------------------------------------------------------------

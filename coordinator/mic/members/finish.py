@@ -42,6 +42,8 @@ async def reconcile(ctx: context.RequestContext) -> float:
     now, waits = ctx.clock.monotonic(), tuple[str, ...]()
     if move is not None:
         waits = await (advance_cleanup(ctx, late=wait.is_late) if move.decided else prepare.cancel_move(ctx))
+    if move is None or not move.decided:
+        ctx.component(prepare.MissingMembers).clear()
     holders = {*move.former, *(one.server for one in move.new_members)} if move and waits and wait.is_late else set()
     servers = membership.by_name(ctx.state.content) if holders else {}
     ctx.component(FormerMembers)[:] = (

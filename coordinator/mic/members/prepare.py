@@ -20,9 +20,10 @@ import anyio
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, model, topology
+from coordinator.config import core_params, expansion, model, topology
 from coordinator.config.migration import mic
 from coordinator.host import logs
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context
 from coordinator.mic.servers import replacement, rotate_keys, unplaced
 from coordinator.mic.state import keys, membership, moves
@@ -58,6 +59,10 @@ class _Preparation:
     def __init__(self) -> None:
         self.lock = anyio.Lock()
         self.needed_until = 0.0
+
+
+class MissingMembers(dict[str, str]):
+    """The names of the new members that should be running by now, each with the reason why it is not."""
 
 
 class CopyNeededError(errors.BusyError):
@@ -328,17 +333,30 @@ async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *,
     """Describe the new store members that are not following the store's leader yet.
 
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
-    group.
+    group, and record them in `MissingMembers`.
     """
-    known, result = ctx.state.content.admissions, []
+    known, result = ctx.state.content.admissions, {}
     for store_member in move.new_members:
         if _is_lagging(ctx, move, store_member):
             name = known[store_member.server].content.name if store_member.server in known else store_member.server
             progress = None if ctx.deps.copies is None else ctx.deps.copies.progress_of(store_member.server)
             needs_order = late and not (progress and progress.whole)  # an order would restart a running member
             problem = await send_copy_order(ctx, store_member.server, store_member.address) if needs_order else ""
-            result.append(f"{name} does not run its store member yet" + (f": it {problem}" if problem else ""))
-    return tuple(result)
+            problem = problem or (progress.trouble if progress else "")
+            result[name] = _explain_missing_member(ctx, store_member.server, problem)
+    ctx.component(MissingMembers).clear()
+    ctx.component(MissingMembers).update(result if late else {})
+    return tuple(f"{name} does not run its store member yet: {reason}" for name, reason in result.items())
+
+
+def _explain_missing_member(ctx: context.RequestContext, server: names.ServerId, copy_problem: str) -> str:
+    ack = ctx.servers.ack(server)
+    if ack is None or not backlogs.is_online(ctx, server):
+        return "the server is offline"
+    mics = {placed.name for placed in topology.roles_of_type(ctx.state.expanded, core_params.MIC)}
+    reasons = [f"{role.role}: {role.detail or role.code}" for role in ack.roles if role.role in mics]
+    reasons += [f"copying the store: {copy_problem}"] if copy_problem else []
+    return "; ".join(reasons) or ack.detail or "the server has not started its coordinator yet"
 
 
 def _is_lagging(ctx: context.RequestContext, move: moves.StoreMove, member: store_membership.MemberId) -> bool:

@@ -270,6 +270,8 @@ def load_previous_group(
     if not directory.exists():
         return None
     with files.lock_directory(directory) as store_files:
+        if not journal.exists(store_files):  # any attempt to open a missing store leaves an empty directory
+            return None
         image = files.read(store_files, cluster)
     source = copying.Source(image.identity.members, log.Log(image.last), image.last.index, image.state)
     return SealedGroup(source) if image.state.sealed else None

@@ -25,10 +25,9 @@ from coordinator.hop import probe, streams
 from coordinator.host import event_loop, logs, machine_addresses
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
-from coordinator.runtime.store import artifact_copy, copies, early_member, engine, handover, next_group
+from coordinator.runtime.store import artifact_copy, copies, early_member, handover, member_details, next_group
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
-from coordinator.store.backends.raft.disk import journal
 from coordinator.support import dns_names
 from coordinator.trust import authority, sealing
 from tiercast import errors
@@ -100,13 +99,15 @@ class StoreReceiver:
         """Try to copy the store from each coordinator in turn. If the move was cancelled and this server keeps its
         coordinator, no order follows that would end the `process`.
         """
+        reasons: dict[tuple[str, int], str] = {}  # a standby's refusal must not hide the active coordinator's reason
         while True:
             for place in self._order.parents:
                 try:
                     await self._copy(place)
                 except (errors.TiercastError, msgspec.MsgspecError, OSError) as problem:
-                    self._record_problem(redaction.reason(problem))
-                    if self._reported_problem == copies.NO_MOVE and next_group.has_mic_role(self._layout):
+                    reasons[place] = redaction.reason(problem)
+                    self._record_problem("; ".join(dict.fromkeys(reasons.values())))
+                    if reasons[place] == copies.NO_MOVE and next_group.has_mic_role(self._layout):
                         (self._layout.root / ORDER).unlink(missing_ok=True)
                         process.cancel()
             await anyio.sleep(RETRY_S)
@@ -131,12 +132,10 @@ class StoreReceiver:
                 raise errors.RefusedError(reason)
             case copies.ArtifactList(stored):
                 self._artifacts.set_expected(stored)
-            case copies.EtcdStoreNotice():
-                await anyio.to_thread.run_sync(self._save_etcd_access, frame)
             case copies.LateJoin() if self._runs_member:
                 pass
-            case copies.LateJoin():
-                await anyio.to_thread.run_sync(self._stage_late_joining_member, frame)
+            case copies.LateJoin() | copies.EtcdStoreNotice():
+                await anyio.to_thread.run_sync(self._save_details, frame)
             case _:
                 await self._apply_frame(frame)
         if self._whole:
@@ -258,25 +257,10 @@ class StoreReceiver:
         self._whole, self._problem = True, ""
         _LOG.info("finished copying the store", revision=state.revision)
 
-    def _stage_late_joining_member(self, message: copies.LateJoin) -> None:
-        """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError` if the
-        member cannot be created.
-        """
-        own = self._here.identity
-        member_id = next_group.member_on_server(message.members, own.server_id)
-        if member_id is None:
-            raise errors.IdentityError("the store's new Raft group has no member on this server")
-        if message.authority:
-            self._save_authority_keys(message.authority)
-        identity = journal.Identity(own.cluster, member_id.member, message.members)
-        with next_group.lock_directory(self._layout, wait=False):
-            next_group.stage_late_member(self._layout, identity, clock.SystemRandom())
+    def _save_details(self, details: member_details.Details) -> None:
+        """Create an empty member of a group that is already running, or save the settings of etcd."""
+        member_details.save(self._layout, self._here, details, clock.SystemRandom())
         self._whole, self._problem = True, ""
-
-    def _save_etcd_access(self, message: copies.EtcdStoreNotice) -> None:
-        self._save_authority_keys(message.authority)
-        engine.save_etcd_settings(self._here.root, message.etcd)
-        self._whole = True
 
     def _save_authority_keys(self, encrypted_keys: bytes) -> None:
         own = self._here.own.identity

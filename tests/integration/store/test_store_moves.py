@@ -186,7 +186,7 @@ def test_group_grows_to_three_although_a_new_member_dies_and_loses_its_copy(movi
     moving.world.start(dies)
     clusters.until(
         lambda: moving.mics(*PLACES) == ["active", "standby", "standby"],
-        lambda: f"{dies} follows: {moving.coordinator_states()}",
+        lambda: f"{dies} follows: {moving.coordinator_states()}\n{moving.world.run('status')}",
     )
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
     clusters.until(moving.converged, lambda: f"converged: {moving.world.run('status')}")

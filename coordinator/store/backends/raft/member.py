@@ -169,6 +169,8 @@ class Member:
         name = self.core.member.rpartition("/")[2]
         if note := self.transfer_note(self.core.member):
             return errors.NoQuorumError(f"store member {name} {CATCHING_UP}: {note}")
+        if awaited := [other.rpartition("/")[2] for other in self.core.awaited_members]:
+            return errors.NoQuorumError(f"store member {name} is empty and must first hear from {', '.join(awaited)}")
         if (running_s := self.running_sync_s) >= BLAMED_SYNC_S:
             waited = f"{running_s:.1f} s" if running_s < disk_speed.WARNING_S else f"over {disk_speed.WARNING_S:.0f} s"
             return errors.NoQuorumError(f"the disk of store member {name} has not finished a sync for {waited}")

@@ -4,9 +4,10 @@ import msgspec
 import pytest
 
 from coordinator import names
+from coordinator.config import topology
 from coordinator.mic import service
 from coordinator.mic.members import finish, prepare
-from coordinator.mic.problems import of_system
+from coordinator.mic.problems import of_system, tracking
 from coordinator.mic.state import keys, moves
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
@@ -129,3 +130,30 @@ async def test_an_offline_server_is_a_problem_until_it_has_deleted_its_copy(
     one.tree.connect(one.servers["n1"])
     one.tree.ack(one.servers["n1"])
     assert await commands_after_cleanup() == []
+
+
+async def test_a_new_member_that_does_not_join_is_a_problem_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def causes() -> list[str]:
+        for _check in range(2):
+            await finish.reconcile(one.ctx)
+        return [problem.cause for problem in tracking.current(one.ctx) if problem.id == "store/join/n1"]
+
+    one = await cluster()
+    n1, (mic,) = one.servers["n1"], topology.roles_of_type(one.ctx.state.expanded, "mic")
+    move = moves.StoreMove((membership.MemberId("0123456789abcdef", n1, "10.2.0.11").member,), (), decided=True)
+    await one.ctx.store.commit(commands.Txn(success=(commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)))
+    one.tree.ack(n1, messages.Level.ACCEPTED)
+    assert await causes() == [], "a new member needs some time to start"
+
+    monkeypatch.setattr(finish, "LATE_S", 0.0)
+    one.tree.answers[operations.STORE.name] = ("", b"the disk is full")
+    assert await causes() == ["copying the store: the disk is full"]
+    one.tree.answers[operations.STORE.name] = ("", b"")
+    refusal = messages.RoleAck(mic.name, messages.Level.ACCEPTED, messages.Outcome.REFUSED, "damaged", "a bad journal")
+    one.tree.ack(n1, messages.Level.ACCEPTED, messages.Outcome.REFUSED, (refusal,))
+    assert await causes() == [f"{mic.name}: a bad journal"]
+    one.tree.leave(n1)
+    assert await causes() == ["the server is offline"]
+    one.tree.connect(n1)
+    one.tree.ack(n1)
+    assert await causes() == []
