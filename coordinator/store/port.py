@@ -141,6 +141,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     slow_s: float = 0.0
     """The member's usual sync time if its disk has been slow for long enough to warn, and otherwise 0."""
     is_receiving_snapshot: bool = False
+    differs: bool = False
+    """Whether the member's contents differ from those of a majority. If no majority agrees, all members differ."""
 
 
 class CommitPoint(msgspec.Struct, frozen=True):
@@ -237,8 +239,8 @@ class Replicated(Protocol):
         ...
 
     def has_failed(self, server: names.ServerId) -> bool:
-        """Return whether this member is the Raft leader and the store member on `server` is silent or has a much slower
-        disk than a majority.
+        """Return whether this member is the Raft leader and the store member on `server` is silent, has a much slower
+        disk than a majority, or has diverged.
         """
         ...
 
@@ -366,6 +368,10 @@ class StoreStatus(msgspec.Struct, frozen=True):
     hidden: str = ""
     """Why the backend does not report its size, log and leader, or an empty string if the backend reports them."""
     space: Space | None = None
+    compared_index: int = 0
+    """The log index at which the members last compared their contents, or 0 if they have not done so."""
+    compared_members: int = 0
+    """The number of members that took part in that comparison."""
 
 
 class Store(Protocol):

@@ -37,6 +37,9 @@ class FrameRecorder:
     def record_level(self, member: str, level: int | None) -> None:
         """As above."""
 
+    def record_digest_format(self, member: str, digest_format: int) -> None:
+        pass
+
 
 def of(held: authority.Authority, name: str) -> ssl.SSLContext:
     context = tls.client_context(authority.create_identity(held, cluster.sid(name), WALL))

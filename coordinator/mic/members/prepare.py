@@ -335,7 +335,7 @@ async def lagging_members(ctx: context.RequestContext, move: moves.StoreMove, *,
     If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
     group, and record them in `MissingMembers`.
     """
-    known, result = ctx.state.content.admissions, {}
+    known, result = ctx.state.content.admissions, dict[str, str]()
     for store_member in move.new_members:
         if _is_lagging(ctx, move, store_member):
             name = known[store_member.server].content.name if store_member.server in known else store_member.server

@@ -60,7 +60,7 @@ def current(
         for one in (*survey.found, *of_system.find_problems(ctx, tracker.store), *of_tokens.find_problems(ctx))
         if ctx.settled or one.kind not in _OFFLINE or one.id in known
     ]
-    found += of_members.find_problems(ctx)
+    found += of_members.find_problems(ctx, tracker.store)
     found += of_settings.find_problems(ctx, known)
     found += (one.problem for one in known.values() if one.is_listed and survey.should_stay_listed(one.problem))
     tracker.register.observe(found, lambda problem: is_new or survey.is_unknown(problem), ctx.clock.wall())

@@ -16,6 +16,22 @@ from coordinator.store import port
 from tiercast import errors
 
 CHECK_S = 0.1  # each check reads only this member's memory
+DEFER_S = 10.0  # for how long a coordinator whose store member has diverged leaves a free lease to the others
+
+
+class Deferral:
+    """Lets the other coordinators compete for a free lease first."""
+
+    def __init__(self) -> None:
+        self._since: float | None = None
+
+    def must_wait(self, now: float, *, is_wanted: bool) -> bool:
+        """Return whether this coordinator must leave the lease alone. `is_wanted` says that the lease is free, and
+        that another coordinator should get it. After `DEFER_S` in that state, one attempt is allowed.
+        """
+        since = now if self._since is None else self._since
+        self._since = since if is_wanted and now - since < DEFER_S else None
+        return self._since is not None
 
 
 async def wait_for_lease_change(store: port.Store, timeout_s: float) -> None:

@@ -131,6 +131,7 @@ class MicRole:
         self._met = False
         """Whether the store has had a quorum since it was opened."""
         self._is_disk_slow = False
+        self._deferral = takeover.Deferral()
         self._move: store_move.StoreMove
         self._artifacts: artifact_services.CoordinatorArtifacts | None = None
         self._mics = mic_addresses.MicAddresses()
@@ -494,6 +495,9 @@ class MicRole:
         self._quorum_log.record_success()
         if (await store.status()).sealed:
             return self._move.report()
+        is_diverged = isinstance(store, raft_store.RaftStore) and store.is_diverged(identity.server_id)
+        if self._deferral.must_wait(self._context.clock.monotonic(), is_wanted=is_diverged and other is None):
+            return role.Report(role.Health.PROGRESSING, "diverged", "waiting for a coordinator with an intact store")
         return (
             None if other is None else role.Report(role.Health.HEALTHY, "standby", f"server {self._other[1]} is active")
         )
@@ -740,7 +744,9 @@ async def _run_until_stopped(running: _LeaderServices) -> None:
 
 
 def _log_takeover(store: engine.MicStore, server: names.ServerId, name: str) -> None:
-    if isinstance(store, raft_store.RaftStore) and (sync_s := store.slow_sync_s(server)):
+    if isinstance(store, raft_store.RaftStore) and store.is_diverged(server):
+        _LOG.warning("taking over because the leader's store differs from the majority's", server=name)
+    elif isinstance(store, raft_store.RaftStore) and (sync_s := store.slow_sync_s(server)):
         _LOG.warning("taking over because the leader's disk is slow", server=name, sync_s=round(sync_s, 2))
     else:
         _LOG.warning("taking over because the leader is not responding", server=name)

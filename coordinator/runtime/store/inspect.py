@@ -221,6 +221,7 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
     else:
         yield f"log       term {status.term}, committed {status.committed}, applied {status.applied}"
         yield f"leader    {status.leader or 'none: there is no quorum'}"
+    yield from _comparison_lines(status)
     for item in status.members:
         notes = [
             word for word, holds in (("this", item.member == member), ("leader", item.member == status.leader)) if holds
@@ -237,6 +238,14 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
         yield f"alarm     {alarm}"
     if status.sealed:
         yield "sealed    this group accepts no more writes; a new group has taken over"
+
+
+def _comparison_lines(status: port.StoreStatus) -> Iterator[str]:
+    if status.compared_index:
+        share = f"{status.compared_members} of {len(status.members)} members"
+        yield f"contents  compared at log entry {status.compared_index} by {share}"
+    elif len(status.members) > 1 and not status.shared:
+        yield "contents  not compared yet"
 
 
 def _upgrade_hint(status: port.StoreStatus) -> str:

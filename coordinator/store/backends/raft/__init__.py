@@ -4,7 +4,7 @@ Read the modules in this order:
 
 1. The pure algorithm: `log`, `messages` (its contract), `leadership` and `core`.
 2. The disk: `records`, `journal`, `snapshot`, `transfer`, `recovery` and `compaction`.
-3. The other members: `peer_connection`, `transport`, `forwarding`, `liveness` and `feature_levels`.
+3. The other members: `peer_connection`, `transport`, `forwarding`, `liveness`, `feature_levels` and `comparison`.
 4. The running member: `proposal_queue` (before the log), `machine` (after it) and `member` (which drives all parts).
 5. The interface: `client_calls` and `store`.
 """

@@ -37,7 +37,7 @@ STALLED_S: Final = 1.5  # a leader hands over if one sync runs for this long whi
 # The syncs that can delay a response: the sender's running and next one, and the receiver's running one.
 RESPONSE_SYNCS: Final = 3
 MAX_TERM_STEP: Final = 1000
-# Extra election timeouts for a member that has a full or slow disk or defers elections, so that others campaign first.
+# Extra election timeouts for a member that should lead only if no other member can, so that others campaign first.
 FULL_DISK_TIMEOUTS: Final = 2.0
 _POSITION: Final = operator.attrgetter("position")
 
@@ -91,6 +91,8 @@ class Core:
         """Whether the others should campaign first, because this member will restart. The caller sets it before
         `start`.
         """
+        self.diverged: tuple[str, ...] = ()
+        """The members whose contents differ from those of a majority. They vote and replicate as usual."""
         self.members_with_summary: set[str] = set()
         """The members that sent a summary of their log (`LogSummary`) when they connected."""
         self.conflicting_members: dict[str, log.Position] = {}
@@ -148,7 +150,7 @@ class Core:
     @property
     def _campaigns_last(self) -> bool:
         is_outpaced = self.speeds.slow_since is not None and self.speeds.is_outpaced(self.member)
-        return self.full or self.defers_elections or is_outpaced
+        return self.full or self.defers_elections or is_outpaced or self.member in self.diverged
 
     def _reset_election_timer(self, now: float) -> None:
         extra_timeouts = FULL_DISK_TIMEOUTS if self._campaigns_last else 0.0
@@ -195,10 +197,7 @@ class Core:
     def _step_down_if_slow(
         self, leader_state: leadership.LeaderState, running_s: float, now: float
     ) -> list[messages.Output]:
-        """Hand leadership to a member with a much faster disk. No output needs the disk, which may be in a sync.
-
-        This member steps down at once, because each further entry could make the successor's log too short to win.
-        """
+        """Hand leadership to a member with a much faster disk. No output needs the disk, which may be in a sync."""
         if is_stalled := running_s >= STALLED_S:
             responding = (m for m, progress in leader_state.others.items() if now - progress.last_contact < ELECTION_S)
             faster = [m for m in responding if disk_speed.OUTPACED_RATIO * self.speeds.longest_s(m) < running_s]
@@ -206,11 +205,34 @@ class Core:
             faster = [m for m in self.speeds.faster_majority(self.member) if not leader_state.others[m].full]
         if not faster or len(faster) + is_stalled < self._majority:
             return []
-        successor = leader_state.pick_transferee(None, set(self._others).difference(faster))
+        successor = leader_state.pick_transferee(None, set(self._others).difference(faster).union(self.diverged))
         if successor is None:
             return self._become_follower(self.term, None, now) if is_stalled else []
+        return self._step_down_for(successor, now)
+
+    def _step_down_for(self, successor: str, now: float) -> list[messages.Output]:
+        """Hand over and step down at once, because each further entry could make the successor's log too short to
+        win.
+        """
         order = messages.Send(successor, messages.TimeoutNow(self.term), early=True)
         return [order, *self._become_follower(self.term, None, now)]
+
+    # Diverged members.
+
+    def _on_contents_compared(self, event: messages.ContentsCompared, now: float) -> list[messages.Output]:
+        """Record the diverged members. A diverged leader makes one attempt to hand over, so a successor that cannot win
+        costs only one election for each comparison.
+        """
+        self.diverged = event.diverged
+        if self.leader_state is None or self.member not in self.diverged:
+            return []
+        unfit = {
+            member
+            for member, progress in self.leader_state.others.items()
+            if progress.full or progress.match < self.commit or now - progress.last_contact >= ELECTION_S
+        }
+        successor = self.leader_state.pick_transferee(None, unfit.union(self.diverged))
+        return [] if successor is None else self._step_down_for(successor, now)
 
     # Full disks.
 
@@ -226,7 +248,7 @@ class Core:
     def pick_transferee(self, now: float) -> str | None:
         """Return the member that should take over leadership because this leader's disk is full, or None."""
         return (
-            self.leader_state.pick_member_with_space(now - QUORUM_S)
+            self.leader_state.pick_member_with_space(now - QUORUM_S, self.diverged)
             if self.leader_state is not None and self.full
             else None
         )
@@ -593,8 +615,8 @@ class Core:
         return self.leader_state.on_install_response(sender, response, now)
 
     def _on_transfer_leadership(self, event: messages.TransferLeadership, _now: float) -> list[messages.Output]:
-        outpaced = set(filter(self.speeds.is_outpaced, self._others))
-        transferee = None if self.leader_state is None else self.leader_state.pick_transferee(event.to, outpaced)
+        unfit = {*filter(self.speeds.is_outpaced, self._others), *self.diverged}
+        transferee = None if self.leader_state is None else self.leader_state.pick_transferee(event.to, unfit)
         return [] if transferee is None else [messages.Send(transferee, messages.TimeoutNow(self.term))]
 
     def _advance_commit(self, leader_state: leadership.LeaderState) -> list[messages.Output]:
@@ -658,6 +680,7 @@ _HANDLERS: Final[Mapping[type[messages.Input], Callable[[Core, Any, float], list
     messages.LogSummaryReceived: Core._on_log_summary,  # noqa: SLF001
     messages.CaughtUp: Core._on_caught_up,  # noqa: SLF001
     messages.DiskSpaceChanged: Core._on_disk_space,  # noqa: SLF001
+    messages.ContentsCompared: Core._on_contents_compared,  # noqa: SLF001
 }
 
 _MESSAGES: Final[Mapping[type[messages.Message], Callable[[Core, str, Any, float], list[messages.Output]]]] = {

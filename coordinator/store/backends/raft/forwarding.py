@@ -16,6 +16,7 @@ from coordinator import effects
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
     catching_up,
+    comparing,
     log,
     lost_commits,
     member,
@@ -49,6 +50,7 @@ class Forwarder:
     def __init__(self, raft_member: member.Member, random: effects.Random) -> None:
         self._member = raft_member
         self._links: transport.Transport | None = None
+        self._comparer: comparing.Comparer | None = None
         # A random start: a leader may still answer requests from before this member's restart.
         self._tickets = int(random.token(TICKET_BYTES), 16)
         self._proposed: dict[int, tuple[str, asyncio.Future[messages.ForwardResponse]]] = {}
@@ -60,6 +62,7 @@ class Forwarder:
 
     def attach(self, links: transport.Transport) -> None:
         self._links = links
+        self._comparer = comparing.Comparer(self._member, links, self._member.clock)
         self._member.attach(links, self.on_leader_changed, self.catch_up)
         if not self._member.core.may_vote:
             self.catch_up()
@@ -148,6 +151,9 @@ class Forwarder:
                 _resolve(self._proposed, sender, frame.ticket, frame)
             case messages.ReadIndexResponse():
                 _resolve(self._requests, sender, frame.ticket, frame)
+            case messages.DigestRequest() | messages.DigestResponse():
+                assert self._comparer is not None
+                self._comparer.on_frame(sender, frame)
             case _:
                 self._member.enqueue_input(messages.Received(sender, frame))
 
@@ -162,6 +168,10 @@ class Forwarder:
         # Responses arrive on the connection that the other member opened. Any that were sent before that connection
         # opened or closed may be lost.
         self.fail_in_flight(other)
+
+    def record_digest_format(self, other: str, digest_format: int) -> None:
+        assert self._comparer is not None
+        self._comparer.on_connection(other, digest_format)
 
     def log_summary(self) -> messages.LogSummary:
         return self._member.core.log_summary()
@@ -206,6 +216,8 @@ class Forwarder:
 
     async def close(self) -> None:
         self.fail_in_flight()
+        if self._comparer is not None:
+            await self._comparer.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -147,17 +147,18 @@ class LeaderState:
             return preferred if candidate and candidate.match == self._log.last_index and not candidate.full else None
         return max(streaming, key=lambda m: (streaming[m].match, not streaming[m].full, m)) if streaming else None
 
-    def pick_member_with_space(self, since: float) -> str | None:
+    def pick_member_with_space(self, since: float, excluded: Collection[str] = ()) -> str | None:
         """Choose a follower to take over because the leader's disk is full. Return None if a handover would not
         help.
 
         A follower is usable if it has free space and has responded since the time `since`. A handover helps only if
-        the usable followers form a majority of the group. The result is a usable follower with a complete log.
+        the usable followers form a majority of the group. The result is a usable follower with a complete log
+        that is not in `excluded`.
         """
         with_space = {m: p for m, p in self.others.items() if p.last_contact >= since and not p.full}
         if len(with_space) < self._majority_size:
             return None
-        return max((m for m in with_space if self.pick_transferee(m)), default=None)
+        return max((m for m in with_space if self.pick_transferee(m, excluded)), default=None)
 
     def is_quorum_disk_full(self, since: float, *, is_leader_full: bool) -> bool:
         """Return whether so many members have a full disk that no majority can store new entries. `is_leader_full` says

@@ -63,6 +63,8 @@ class StateMachine:
         self._prepared: _Prepared | None = None
         self._leases: leases.LeaseClock | None = None
         self._changed: asyncio.Event | None = None
+        self._capture_index = 0
+        self._capture: asyncio.Future[mvcc.State | None] | None = None
 
     def prepare(self, entry: log.Entry) -> None:
         """Compute the effect of the next entry while the disk is writing it. Nothing becomes visible before
@@ -85,6 +87,8 @@ class StateMachine:
                     commands.decode_committed(entry.index, b"")
                 result = mvcc.Applied()
             self.applied = entry.index
+            if entry.index == self._capture_index:
+                self._complete_capture()
             self.pending.on_applied(entry, result)
 
     def _apply(self, entry: log.Entry, now: float) -> mvcc.Result:
@@ -114,6 +118,22 @@ class StateMachine:
         self.replica.replace(state)
         self.applied, self.bulk_operations = end.index, 0
         self.pending.fail_up_to(end.index)
+        self._complete_capture()
+
+    def capture_state(self, index: int) -> "asyncio.Future[mvcc.State | None]":
+        """Return a future for the state at exactly this log index. Its result is None if the member has passed that
+        index or skips it with a snapshot. The future of an earlier call is abandoned.
+        """
+        future = self._capture = asyncio.get_running_loop().create_future()
+        self._capture_index = index
+        self._complete_capture()
+        return future
+
+    def _complete_capture(self) -> None:
+        if self._capture is not None and self.applied >= self._capture_index:
+            future, self._capture = self._capture, None
+            if not future.cancelled():
+                future.set_result(self.replica.state if self.applied == self._capture_index else None)
 
     def on_leader_changed(self, output: messages.LeaderChanged) -> None:
         """Handle a change of the Raft leader. Callers that are waiting for a command are told that its outcome is

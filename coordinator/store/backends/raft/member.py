@@ -27,6 +27,7 @@ from coordinator.store.backends.raft import (
     announcements,
     catching_up,
     commit_notes,
+    comparison,
     confirmations,
     core,
     disk_space,
@@ -108,6 +109,7 @@ class Member:
         self.log_summaries: dict[str, messages.LogSummary] = {}
         """What each other member reported about its log when it last connected."""
         self._liveness = liveness.Liveness(name for name in identity.members if name != identity.member)
+        self.comparison = comparison.Comparison(self.core, identity.members)
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
@@ -134,8 +136,7 @@ class Member:
         self._links: Links | None = None
         self.sender = announcements.Sender(self._send)
         self._fail_in_flight = self._catch_up = _noop
-        self._writing = self._closing = False
-        self._write_started = 0.0
+        self._writing, self._write_started, self._closing = False, 0.0, False
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
@@ -147,6 +148,10 @@ class Member:
     @property
     def state(self) -> mvcc.State:
         return self.machine.replica.state
+
+    @property
+    def clock(self) -> effects.Clock:
+        return self._clock
 
     @property
     def is_running(self) -> bool:
@@ -306,11 +311,12 @@ class Member:
 
     def has_failed(self, other: str) -> bool:
         """Return whether this member is the leader and considers the other member to have failed. A member whose disk
-        is much slower than those of a majority counts as failed.
+        is much slower than those of a majority counts as failed, and so does a diverged member.
         """
         if self.core.leader_state is not None and self.core.speeds.is_outpaced(other):
             return True
-        return self._liveness.has_failed(other, self._clock.monotonic(), self.core.response_delay_s)
+        now, delay_s = self._clock.monotonic(), self.core.response_delay_s
+        return self.comparison.should_take_over_from(other, now) or self._liveness.has_failed(other, now, delay_s)
 
     def on_log_summary(self, other: str, summary: messages.LogSummary) -> None:
         """Record what another member reported about its log when it connected."""
@@ -593,6 +599,7 @@ class Member:
     def _on_leader_change(self, output: messages.LeaderChanged) -> None:
         self.machine.on_leader_changed(output)
         self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
+        self.comparison.on_leader_changed(self._clock.monotonic())
         self._fail_in_flight()
         self.levels.allow_retry()
         self._consider_level()

@@ -192,7 +192,52 @@ class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 Request = Forward | ForwardResponse | ReadIndexRequest | ReadIndexResponse
-Frame = Message | Request
+
+# Comparisons of the members' contents; the core does not handle these frames. A member that does not know them would
+# close the connection, so they go only to members whose greeting has a digest format.
+
+
+class ComparisonId(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies a comparison: the leader's term, a running number, and the log index of the state to be hashed."""
+
+    term: int
+    number: int
+    index: int
+
+
+class ComparisonResult(msgspec.Struct, frozen=True, array_like=True):
+    """What the comparisons have found so far."""
+
+    index: int = 0
+    """The log index of the last comparison that had a result, or 0."""
+    compared: tuple[str, ...] = ()
+    """The members that took part in that comparison."""
+    differing: tuple[str, ...] = ()
+    """The members that differ from the majority or, without a majority, from each other."""
+    has_majority: bool = True
+
+    @property
+    def diverged(self) -> tuple[str, ...]:
+        """Return the members whose contents are known to be wrong."""
+        return self.differing if self.has_majority else ()
+
+
+class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag=13):
+    """The leader's request for a digest, with the result so far. If `wanted` is None, only the result is announced."""
+
+    wanted: ComparisonId | None
+    result: ComparisonResult
+
+
+class DigestResponse(msgspec.Struct, frozen=True, array_like=True, tag=14):
+    """A member's digest, which is empty if the member does not have the state at the wanted index."""
+
+    wanted: ComparisonId
+    digest: bytes
+
+
+DigestFrame = DigestRequest | DigestResponse
+Frame = Message | Request | DigestFrame
 
 # Inputs of the core.
 
@@ -285,6 +330,14 @@ class CaughtUp(msgspec.Struct, frozen=True):
     """
 
 
+class ContentsCompared(msgspec.Struct, frozen=True):
+    """An input to the Raft state machine: the contents of the members in `diverged` differ from those of a majority.
+    Such a member leads only if no other member can.
+    """
+
+    diverged: tuple[str, ...]
+
+
 Input = (
     Tick
     | Received
@@ -298,6 +351,7 @@ Input = (
     | LogSummaryReceived
     | CaughtUp
     | DiskSpaceChanged
+    | ContentsCompared
 )
 
 # Outputs of the core.

@@ -110,6 +110,10 @@ class RaftStore:
         """Return the usual sync time of the member on `server` if its disk is slow, and otherwise 0."""
         return max(map(self._member.core.speeds.slow_s, self._members_on(server)), default=0.0)
 
+    def is_diverged(self, server: names.ServerId) -> bool:
+        """Return whether the contents of the member on `server` differ from those of a majority."""
+        return any(name in self._member.comparison.result.diverged for name in self._members_on(server))
+
     def _members_on(self, server: names.ServerId) -> list[str]:
         parsed_ids = (membership.parse_member(name) for name in self.member_ids)
         return [parsed.member for parsed in parsed_ids if parsed is not None and parsed.server == server]
@@ -226,6 +230,8 @@ class RaftStore:
             level=self._state.level,
             next_level=max(self._member.machine.levels.common_level, self._state.level),
             alarms=(*lost_commits.alarms(core, self._lost), *self._member.disk_space.alarms, *self.lost_files),
+            compared_index=self._member.comparison.result.index,
+            compared_members=len(self._member.comparison.result.compared),
         )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
@@ -238,7 +244,10 @@ class RaftStore:
         times = core.speeds.report(name, self._member.running_sync_s)
         slow_s = times.slow_s if times is not None and times.has_warning else 0.0
         transfer_note = self._member.transfer_note(name)
+        compared = self._member.comparison.result
+        differs = name in compared.differing or not compared.has_majority
         notes = (
+            differs and ("its contents differ from the majority's" if compared.has_majority else "no majority agrees"),
             progress and progress.disk_note,
             transfer_note,
             slow_s and disk_speed.describe(slow_s),
@@ -251,6 +260,7 @@ class RaftStore:
             sync_s=None if times is None else times.longest_s,
             slow_s=slow_s,
             is_receiving_snapshot=bool(transfer_note),
+            differs=differs,
         )
 
     @property

@@ -30,7 +30,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
-from coordinator.store.backends.raft import listener, messages, peer_connection
+from coordinator.store.backends.raft import comparison, listener, messages, peer_connection
 from coordinator.support import connection_errors, dns_names, renamed_fields, tcp
 from tiercast import errors
 from tiercast.common import limits
@@ -57,6 +57,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, metaclass=renamed_fiel
     """A summary of the sender's log. Older versions do not send this field."""
     revoked_keys: int = 0
     """The number of revoked keys that the sender knows. It has closed every connection that used one of them."""
+    digest_format: int = 0
+    """The sender's `comparison.FORMAT`, or 0 if its version does not compare contents."""
 
 
 class GroupSettings(msgspec.Struct, frozen=True):
@@ -108,6 +110,9 @@ class Events(Protocol):
         disconnected, and may return with another version of Tiercast.
         """
 
+    def record_digest_format(self, member: str, digest_format: int) -> None:
+        """Record the format of a member's digests. The format is 0 if the member has none, or has disconnected."""
+
     def log_summary(self) -> messages.LogSummary:
         """Return the summary of this member's log that is sent in the first frame of each connection."""
         ...
@@ -130,6 +135,8 @@ _SMALL: Final = {
     messages.TimeoutNow,
     messages.ForwardResponse,
     messages.ReadIndexResponse,
+    messages.DigestRequest,  # must not be overtaken by the commit of a later entry
+    messages.DigestResponse,
 }
 _RETRIED: Final = {messages.AppendEntries, messages.InstallSnapshot}
 
@@ -145,7 +152,7 @@ class Transport:
         events: Events,
         random: effects.Random,
     ) -> None:
-        self._hello = Hello(PROTOCOL, cluster, member, commands.LEVEL)
+        self._hello = Hello(PROTOCOL, cluster, member, commands.LEVEL, digest_format=comparison.FORMAT)
         self._group = group
         self._events = events
         self._random = random
@@ -328,6 +335,7 @@ class Transport:
                 connection.abort()
         self._connection_counts[sender] += 1
         self._events.record_level(sender, hello.level)
+        self._events.record_digest_format(sender, hello.digest_format)
         if hello.summary is not None:
             self._events.on_log_summary(sender, hello.summary)
 
@@ -340,6 +348,7 @@ class Transport:
             self._connection_counts[sender] -= 1
             if not self._connection_counts[sender]:
                 self._events.record_level(sender, None)
+                self._events.record_digest_format(sender, 0)
 
 
 class SendQueue:

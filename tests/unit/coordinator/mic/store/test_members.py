@@ -157,3 +157,19 @@ async def test_a_new_member_that_does_not_join_is_a_problem_with_the_reason(monk
     one.tree.connect(n1)
     one.tree.ack(n1)
     assert await causes() == []
+
+
+@pytest.mark.parametrize(("differing", "command"), [((N2,), "rejoin"), ((mic_world.C1, N1, N2), "status")])
+async def test_differing_contents_are_a_critical_problem_that_names_the_servers(differing, command) -> None:
+    one = await cluster()
+    servers = {mic_world.C1: mic_world.FIRST, **one.servers}
+    members = tuple(
+        port.MemberStatus(
+            membership.MemberId("0123456789abcdef", server, "10.2.0.11").member, differs=name in differing
+        )
+        for name, server in servers.items()
+    )
+    one.ctx.component(tracking.Tracker).store = msgspec.structs.replace(await one.ctx.store.status(), members=members)
+    (problem,) = (problem for problem in tracking.current(one.ctx) if problem.id == "store/contents")
+    assert (problem.severity, f"tiercast store {command}" in problem.cause + problem.command) == ("critical", True)
+    assert tuple(name for name in servers if name in problem.summary) == differing
