@@ -161,6 +161,8 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "keys"),
     *parameters(12, "process", "settings", readers=_SERVED),
     *parameters(12, "job", "settings"),
+    *parameters(13, "process", "settings_json", readers=_SERVED),
+    *parameters(13, "job", "settings_json"),
     *parameters(2, "mic", "etcd_certificates"),
     *parameters(10, "mic", "etcd_plain_port", "certificate", "certificate_key"),
     *parameters(4, "ic", "etcd_port", "etcd_tokens"),

@@ -21,6 +21,7 @@ _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
+_SET_BY_ROLE = ("LANG", "LOGNAME", "NOTIFY_SOCKET", "USER")
 _HOOKS = ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE)
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle
@@ -362,6 +363,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "`schema: tiercast/2`."
         ),
     ] = None
+    settings_json: Annotated[
+        Annotated[str, msgspec.Meta(min_length=1, max_length=200)] | None,
+        _description(
+            "The name of one variable, such as `SPRING_APPLICATION_JSON` or `NODE_CONFIG`, in which the program gets "
+            "the whole folder of `settings` as a JSON object, instead of a variable for each key."
+        ),
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -426,12 +434,15 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                 "health and standby cannot be combined with ready.done, because ready.done is for a program that exits"
             )
         self._check_standby()
-        if self.settings is not None:
-            self._check_settings(self.settings)
+        self._check_settings()
         if self.secrets:
             secret_params.check(self.secrets, self.environment, commands(self))
 
-    def _check_settings(self, folder: str) -> None:
+    def _check_settings(self) -> None:
+        if (folder := self.settings) is None:
+            if self.settings_json is not None:
+                raise ValueError("settings_json requires settings, which names the folder")
+            return
         if self.ready.done:
             raise ValueError(
                 "settings cannot be combined with ready.done; run a program that exits with `tiercast kv exec --local`"
@@ -442,9 +453,14 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             )
         if not (folder.endswith("/") and folder.isprintable()):
             raise ValueError(f"settings must be a folder with its final slash, such as till/, but it is {folder!r}")
+        own = {*self.environment, *(secret.environment for secret in self.secrets.values()), *_SET_BY_ROLE}
+        if (name := self.settings_json) is not None and (name in own or name.startswith("TIERCAST_")):
+            raise ValueError(f"settings_json must not name a variable that the role itself sets: {name!r}")
         try:
-            settings_variables.choose_names(folder)
-        except errors.UsageError:
+            settings_variables.choose_for_role(folder, name)
+        except errors.UsageError as error:
+            if name is not None:
+                raise ValueError(f"invalid settings_json: {error.message}") from None
             raise ValueError(
                 f"the folder in settings must begin with a letter, because it begins the variables' names: {folder!r}"
             ) from None

@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar
 
 import msgspec
@@ -48,7 +48,7 @@ class Converter(Protocol[_M_co]):
     def declares(self, name: str) -> bool:
         """Return whether the program is known to expect a key."""
 
-    def convert(self, texts: Mapping[str, str]) -> _M_co:
+    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M_co:
         """Return the settings, or raise a `TiercastError` that says why the keys are invalid."""
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
@@ -305,7 +305,8 @@ class Settings(closable.Closable, Generic[_M]):
         if not previous.texts:
             return Converted(settings, snapshot)
         texts = {name: text or "" for name, text in snapshot.texts.items() if uses(name)}
-        removed = {name: text or "" for name, text in previous.texts.items() if uses(name) and name not in texts}
+        declared = filter(self._converter.declares, previous.texts)  # only a field can have a default
+        removed = {name: previous.texts[name] or "" for name in declared if name not in texts}
         if kept := secret_defaults.replaced(settings, texts, removed, self._converter.convert):
             if not self._is_running:
                 _LOG.warning("these secrets have been removed, so the program uses defaults: %s", _listed(kept))
@@ -368,7 +369,7 @@ class Settings(closable.Closable, Generic[_M]):
         else:
             texts = {name: text or "" for name, text in used.items()}
             try:
-                settings = self._converter.convert(texts)
+                settings = self._converter.convert(texts, snapshot.secrets.texts.keys())
             except errors.TiercastError as error:
                 reason, hint, report = error.message, error.hint, getattr(error, "report", error.message)
             else:

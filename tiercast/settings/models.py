@@ -7,7 +7,7 @@ Invariant: if the settings have secrets, no error or warning quotes a value.
 import dataclasses
 import sys
 import types
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -122,7 +122,7 @@ class Model(Generic[_M]):
             self._used[name] = is_used
         return is_used
 
-    def convert(self, texts: Mapping[str, str]) -> _M:
+    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:  # noqa: ARG002 the model gives a secret its type
         """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""
         faults: list[reasons.Fault] = []
         try:

@@ -8,6 +8,7 @@ from tiercast.api import findings
 
 _KV_EXEC = re.compile(r"(?:^|\s)kv\s+exec\s")
 _RESTART = "--restart"
+_OTHER_VARIABLES = frozenset({"--env-prefix", "--separator", "--secrets"})  # options without a counterpart in a role
 
 
 def warn_unpublished(scope: rule_input.Scope, collector: findings.Findings) -> None:
@@ -36,7 +37,8 @@ def recommend_settings(scope: rule_input.Scope, collector: findings.Findings) ->
                 "S18",
                 rule_input.source_path_of(scope, placed, "params", ("command",)),
                 "`kv exec --restart` ignores the role's `restart_when`, `stop` and `ready`, so prefer `settings`",
-                "run the program itself, and name its published folder in the parameter `settings` of `tiercast/2`",
+                "run the program itself, and name its published folder in the parameter `settings` of `tiercast/2`; "
+                "`settings_json` replaces --env-json",
             )
 
 
@@ -47,4 +49,6 @@ def _could_use_settings(params: expansion.Params) -> bool:
     if params.get("standby") or not (start := _KV_EXEC.search(text)):  # the command may be a line for a shell
         return False
     own_words = f" {text[start.end() :]}".partition(" -- ")[0].split()
-    return _RESTART in own_words
+    return _RESTART in own_words and _OTHER_VARIABLES.isdisjoint(
+        word.strip("'\"").partition("=")[0] for word in own_words
+    )

@@ -63,9 +63,16 @@ def convert(target: program.Program, snapshot: settings_feed.Snapshot) -> dict[s
     """Return the variables that `kv exec` would set. Raises `UsageError` if the keys cannot be variables."""
     if binary := [name for name, text in snapshot.keys.items() if text is None]:
         raise errors.UsageError(f"the value of {binary[0]} is not UTF-8 text")
-    texts = {name: text or "" for name, text in snapshot.keys.items()}
-    variables = settings_variables.choose_names(target.params.settings or "").convert(texts)
+    variables = _choose_converter(target).convert(_to_texts(snapshot))
     return {name: os.fsdecode(text.encode()) for name, text in variables.items()}
+
+
+def _choose_converter(target: program.Program) -> settings_variables.Converter:
+    return settings_variables.choose_for_role(target.params.settings or "", target.params.settings_json)
+
+
+def _to_texts(snapshot: settings_feed.Snapshot) -> dict[str, str]:
+    return {name: text or "" for name, text in snapshot.keys.items()}
 
 
 async def check_folder(target: program.Program) -> None:
@@ -113,6 +120,7 @@ class RoleSettings:
         self._latest: settings_feed.Snapshot | None = None
         self._invalid = ""
         """Why the keys of `_latest` cannot be variables."""
+        self._warnings: list[str] = []
         self._unavailable: errors.TiercastError | None = None
         self._is_withdrawn = False
         """Whether the folder is not published to this server."""
@@ -236,8 +244,16 @@ class RoleSettings:
                 self._accept(self._to_values(result))
             except errors.UsageError as error:
                 self._invalid = error.message
+            self._log_warnings(result)
             self._has_read.set()
         self._changed()
+
+    def _log_warnings(self, snapshot: settings_feed.Snapshot) -> None:
+        """Log each warning when it first applies."""
+        found = _choose_converter(self._control.current()).warnings(_to_texts(snapshot), None)
+        previous, self._warnings = self._warnings, [self._invalid] if self._invalid else found
+        for warning in (one for one in self._warnings if one not in previous):
+            self._note(wording.escape_line_breaks(f"warning: in {self._feed.prefix}, {warning}"))
 
     def _accept(self, values: Values) -> None:
         is_new = self._fallback.newest is None or self._fallback.newest.variables != values.variables

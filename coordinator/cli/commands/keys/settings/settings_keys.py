@@ -50,6 +50,10 @@ _UNCLEAR: Final = (
 _EXPONENT: Final = "these values are numbers, although some YAML readers take them for text: {}; use the form 1.0e+3"
 _NAMES: Final = "these names reach a program as text, although they have another type in the file: {}; quote them"
 _NULL: Final = "these values are null or blank in the file, but reach a program as text: {}; !reset removes a value"
+_AS_TEXT: Final = (
+    "these values are a list or a mapping in the file, but reach a program as JSON text, because the schema expects a "
+    "text: {}; write a text, or change the field's type"
+)
 _DEFAULT: Final = "these settings lose their value from the default of a mapping, which the file replaces: {}"
 EMPTIED: Final = "an empty value replaces a whole mapping at {}; write {{}} to keep the mapping, or !reset to remove it"
 _DOTTED: Final = "these keys are separate, because a dot does not make a folder: {}; write a nested mapping instead"
@@ -221,8 +225,7 @@ class Conversion:
         elif isinstance(node.value, dict) and node.value and not self._is_one_value(node, place):
             self.add_folder(node, place)
         else:
-            if place.schema is not NO_SCHEMA and shape.is_untyped:
-                self._warn(_LOST, place)
+            self._check_json_type(node, place)
             self._check_whole_value(node, place)
             value = self._to_json_value(node, place) if is_owned and not shape.is_untyped else _as_written(node)
             self.texts[place.name] = msgspec.json.encode(value).decode()
@@ -241,6 +244,14 @@ class Conversion:
         if not is_owned or self._schemas.get(place.name) is place.schema or "object" not in shape.types:
             return False
         return shape.is_free_form or any(not name or "/" in name for name in (*node.value, *_base_mapping(place)))
+
+    def _check_json_type(self, node: Node, place: Place) -> None:
+        """Warn if a program would get a list or a mapping as its JSON text."""
+        shape = place.schema.shape
+        if place.schema is not NO_SCHEMA and shape.is_untyped:
+            self._warn(_LOST, place)
+        elif "string" in shape.types and ("array" if isinstance(node.value, list) else "object") not in shape.types:
+            self._warn(_AS_TEXT, place)
 
     def _check_whole_value(self, node: Node, place: Place) -> None:
         """Check a section's mapping that is one key, and therefore cannot be merged with the base."""

@@ -60,6 +60,10 @@ def test_the_folder_in_settings_must_be_published_as_a_whole(published, expected
         (["sh", "-c", "exec tiercast kv exec till/ --restart -- till"], True),
         (["tiercast", "kv", "exec", "till/", "--", "till", "--restart"], False),
         (["till", "--restart"], False),
+        (["tiercast", "kv", "exec", "till/", "--restart", "--env-prefix=", "--", "till"], False),
+        (["tiercast", "kv", "exec", "till/", "--restart", "--separator", "__", "--", "till"], False),
+        (["sh", "-c", "exec tiercast kv exec till/ --restart --secrets till/ -- till"], False),
+        (["tiercast", "kv", "exec", "till/", "--restart", "--", "till", "--secrets", "till/"], True),
     ],
 )
 def test_settings_is_recommended_instead_of_kv_exec_with_restart(command, is_recommended):

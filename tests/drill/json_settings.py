@@ -1,0 +1,30 @@
+"""A role gets its folder of settings as one JSON variable."""
+
+import time
+
+from tests.drill import chain as chains
+from tests.drill import changes, kiosks
+from tests.drill.steps import step
+
+
+def _choices(chain):
+    is_offered = "settings_json" in chain.run("schema").stdout and time.monotonic() >= chain.notes.get("frozen", 0)
+    return [(name,) for name in chain.branches if is_offered and chain.is_calm(name)]
+
+
+@step(_choices)
+def pass_settings_as_json(chain, name):
+    """A list and the spelling of a name reach the program, also after a change."""
+    command = ["sh", "-c", 'printf %s "$NODE_CONFIG" > "$0"; exec sleep infinity', f"{chain.root}/json-{{server}}"]
+    params = {"command": command, "settings": "flags/json/", "settings_json": "NODE_CONFIG"}
+    files = [chain.root / f"json-{server}" for server in chain.branches[name].servers]
+    chain.must("kv", "put", "flags/json/urls/defaultZone", "[]")
+    if not changes.set_role(chain, name, "json", {"type": "process", "run_on": "all", "params": params}):
+        return
+    chain.must("kv", "put", "flags/json/urls/defaultZone", value := f'["a",{time.monotonic_ns()}]')
+    wanted = f'{{"urls":{{"defaultZone":{value}}}}}'
+    if not chains.until(
+        lambda: all(one.exists() and one.read_text("utf-8") == wanted for one in files), kiosks.RECOVERY_S
+    ):
+        chain.record.violations.append(f"keys: the programs of {name} have not got {wanted}")
+    changes.set_role(chain, name, "json", None)
