@@ -3,6 +3,7 @@
 Invariant: whoever writes the keys cannot replace an inherited variable.
 """
 
+import contextlib
 import os
 import pathlib
 import shutil
@@ -13,17 +14,21 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
 import click
+import msgspec
 
 from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_published, terminal_signals, user_command
 from coordinator.cli.commands.keys.settings import program_runs, program_turns, site_text
 from coordinator.host import settings_variables
 from tiercast import errors, transport
-from tiercast.common import limits
+from tiercast.api import kv
+from tiercast.common import key_shapes, limits
+from tiercast.connection import key_requests
 from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 
 RETRY_S = 15.0  # as in the Python client
+SCHEMAS_S = 2.0  # they only give warnings, so they must not delay a start from the cache for long
 
 _restart_options = options.combine(
     click.option("--restart", is_flag=True, help="Restart COMMAND when a variable changes."),
@@ -71,6 +76,12 @@ _restart_options = options.combine(
     help="Replace the slashes of a key with this text instead of _. With __, pydantic-settings and Dynaconf read "
     "nested settings.",
 )
+@click.option(
+    "--env-json",
+    metavar="NAME",
+    help="Pass the whole folder as a JSON object in this one variable, such as SPRING_APPLICATION_JSON for Spring Boot "
+    "or NODE_CONFIG for node-config. Lists and the spelling of names then arrive unchanged.",
+)
 @click.option("--secrets", metavar="PREFIX", help="Also pass the secrets in this folder, as if they were keys.")
 @click.option(
     "--cache",
@@ -94,7 +105,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     `tiercast exec`.
     """
     console, words = session.current(), kv_programs.program()
-    variables = settings_variables.choose_names(prefix, given.pop("env_prefix"), given.pop("separator"))
+    variables = _choose_converter(prefix, given.pop("env_json"), given.pop("env_prefix"), given.pop("separator"))
     secret_cache, restarts = given.pop("secret_cache"), _read_restart_options(given)
     if secret_cache is not None and secrets is None:
         raise errors.UsageError("--secret-cache requires --secrets")
@@ -107,6 +118,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         api = transport.create(console.system(), RETRY_S)
         source = sources.Store(lambda: api, prefix, secrets, secret_cache)
         source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
+        if isinstance(variables, settings_variables.JsonVariable):
+            variables.shapes = _read_shapes(console, source.prefix)
         if restarts is not None and restarts.turns:
             turns = program_turns.Turns(console, api, restarts.turns)
             source.send_report = turns.send
@@ -131,6 +144,29 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         reports.after_last_reports(source, is_sent.set)
         is_sent.wait()
     return code
+
+
+def _choose_converter(
+    prefix: str, json_name: str | None, env_prefix: str | None, separator: str
+) -> settings_variables.Converter:
+    if json_name is None:
+        return settings_variables.choose_names(prefix, env_prefix, separator)
+    if env_prefix is not None or separator != "_":
+        raise errors.UsageError("--env-json cannot be used with --env-prefix or --separator")
+    converter = settings_variables.JsonVariable(prefix, json_name)
+    if json_name in session.current().environment:
+        hint = "unset the variable, and move its settings into the folder"
+        raise errors.UsageError(f"{json_name} is already set, so the program would get none of the keys", hint=hint)
+    return converter
+
+
+def _read_shapes(console: session.Session, folder: str) -> list[tuple[str, key_shapes.Shape]]:
+    """Return the schemas of a folder with their prefixes, or none during an outage."""
+    ask = msgspec.structs.replace(key_requests.get("schemas", {"key": folder}, patient=False), limit_s=SCHEMAS_S)
+    with contextlib.suppress(errors.TiercastError):
+        found = console.client().call(ask).as_(kv.FolderSchemas).schemas
+        return [(one.prefix, key_shapes.Shape(msgspec.json.decode(one.text))) for one in found]
+    return []
 
 
 def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
