@@ -40,6 +40,7 @@ SUITES: Final = {
     "firefox": "tests.soak.firefox:SUITE",
     "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
+    "previous-release": "tests.soak.previous_release:SUITE",
     "fleet": "tests.soak.fleet:SUITE",
     "lost-head-office": "tests.soak.lost_head_office:SUITE",
 }
