@@ -24,7 +24,7 @@ _BY_PACKAGE = {
     "coordinator.": ("program", "role"),
     "coordinator.cli.": ("line_breaks", "polling", "rollout_wait"),
     "coordinator.cli.commands.keys.": ("kv_lock", "kv_site_listing", "terminal_signals", "user_command", "watchdog"),
-    "coordinator.cli.commands.keys.settings.": ("kv_schemas", "site_text"),
+    "coordinator.cli.commands.keys.settings.": ("kv_schemas", "kv_site_writes", "site_text"),
     "coordinator.cli.output.": ("application_text",),
     "tiercast.api.": (
         "applications", "artifacts", "base", "measurements", "migration", "people", "prepare", "programs", "secrets",

@@ -303,6 +303,8 @@ class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     limit: int = 0
     after: str = ""
     """The field `next` of the previous page."""
+    site: str = ""
+    """Return the values that this site has had in an owned folder, instead of those of the base."""
 
 
 class HistoryEntry(Pair, frozen=True, kw_only=True):
@@ -319,6 +321,10 @@ class HistoryEntry(Pair, frozen=True, kw_only=True):
     account: str = ""
     """Who has made the change. It is empty for an expiry, and if the account is unknown."""
     lease: int = 0
+    section: str | msgspec.UnsetType = msgspec.UNSET
+    """In the history of a site, where the value comes from, as in `site_values.Value`."""
+    sections: tuple[site_values.SectionChange, ...] | msgspec.UnsetType = msgspec.UNSET
+    """For the type `sections`, those that have changed, if the history still has their earlier state."""
 
 
 class History(msgspec.Struct, frozen=True, kw_only=True):

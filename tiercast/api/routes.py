@@ -286,7 +286,7 @@ ROUTES = (
           "Get the schemas that apply to the keys with a prefix.",
           codes=("too_large",), other_domains=True, any_scope=True),
     Route(_V.KV_SITES, "GET", KV + "/sites", _VIEWER,
-          site_values.ReadSites, site_values.FolderSites, "settings.site_listing:read",
+          site_values.ReadSites, site_values.FolderSites, "kv.site_listing:read",
           "Get the sections of an owned folder and where its keys differ, or the values of one site.",
           codes=("not_found", "too_large"), other_domains=True, any_scope=True),
     Route(_V.KV_STAGED, "GET", KV + "/staged", _VIEWER,

@@ -81,6 +81,8 @@ class ValueChange(msgspec.Struct, frozen=True, kw_only=True):
     """The selector of the section that causes the change, or an empty text for the base."""
     sites: tuple[str, ...] = ()
     """Empty if the section matches no site."""
+    author: str | None = ""
+    """The other account whose change of a section would be overwritten, if any, or null if that is unknown."""
 
 
 class Loss(msgspec.Struct, frozen=True, kw_only=True):

@@ -136,18 +136,21 @@ def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
         return {**wanted, "key": to_base64(prefix), "after": to_base64(after), "encoding": "base64"}
 
 
-async def read_history(send: Send, key: str, limit: int, *, prefix: bool) -> kv.History:
+async def read_history(send: Send, key: str, limit: int, *, prefix: bool, site: str = "") -> kv.History:
     """Read at most `limit` changes of a key or prefix, newest first, in as many pages as they need."""
-    found = (await send(get("history", {"key": key, "prefix": prefix, "limit": limit}))).as_(kv.History)
+    wanted = {"key": key, "prefix": prefix} | ({"site": site} if site else {})
+    found = (await send(get("history", wanted | {"limit": limit}))).as_(kv.History)
     while found.next and len(found.entries) < limit:
-        query = {"key": key, "prefix": prefix, "limit": limit - len(found.entries), "after": found.next}
+        query = wanted | {"limit": limit - len(found.entries), "after": found.next}
         page = (await send(get("history", query))).as_(kv.History)
         found = msgspec.structs.replace(found, entries=found.entries + page.entries, next=page.next)
     return found
 
 
-def read_history_blocking(client: api_client.Client, key: str, limit: int, *, prefix: bool) -> kv.History:
-    return runtimes.run(read_history(_blocking_sender(client), key, limit, prefix=prefix))
+def read_history_blocking(
+    client: api_client.Client, key: str, limit: int, *, prefix: bool, site: str = ""
+) -> kv.History:
+    return runtimes.run(read_history(_blocking_sender(client), key, limit, prefix=prefix, site=site))
 
 
 def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:

@@ -4,19 +4,22 @@
 
 import contextlib
 import itertools
+import re
 from typing import Final
 
 import anyio
 import msgspec
 
+from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.host import logs
 from coordinator.mic.keyspace import history_index, history_recorder, history_rewind, key_access, quota, transactions
-from coordinator.mic.keyspace.sites import sections
-from coordinator.mic.kv import operations, replay
+from coordinator.mic.keyspace.sites import edits, sections
+from coordinator.mic.kv import operations, replay, site_history
 from coordinator.mic.request import context
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
+from coordinator.support import long_work
 from tiercast import errors
 from tiercast.api import kv, site_values
 from tiercast.common import limits, wording
@@ -36,10 +39,12 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
     access = operations.Access(ctx, caller)
     space, recorder = access.space, access.space.history
     key = (access.prefix if request.prefix else access.key)(request.key, request.encoding, writes=False)
+    limit = min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
+    if request.site:
+        return await _read_at_site(ctx, access, key, request, limit)
     before = _parse_cursor(request.after)
     item = await ctx.store.get(key)
     await _catch_up(space, 0 if item is None or not key.startswith(keys.KV) else item.mod_revision)
-    limit = min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
     prefixes = (key, *(keys.folder_record(kind, key) for kind in keys.FOLDER_RECORDS if key.startswith(keys.KV)))
     selected = [one for one in recorder.index.slots if one.startswith(prefixes)] if request.prefix else [key]
     access.charge(len(selected))
@@ -48,12 +53,41 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
     entries = [slot.entry for slot in page]
     if not request.prefix and before is None and (only := recorder.current_entry(key)) is not None:
         entries = [only]
-    return kv.History(
+    logs = {
+        key: site_history.copy_log(recorder, key)
+        for key in {one.key for one in entries}
+        if key.startswith(keys.KV_SECTIONS)
+    }
+    found = kv.History(
         revision=space.usage.revision,
         recorded=recorder.overlaps(key, commands.prefix_end(key) if request.prefix else b""),
         mod_revision=0 if request.prefix else _mod_revision(recorder, key, item),
         entries=tuple(_to_api_entry(entry, request.encoding) for entry in entries),
         next=_format_cursor(page[-1]) if len(page) < len(slots) else "",
+    )
+    changed = {key: await long_work.run(edits.changed_sections, log) for key, log in logs.items()}
+    described = (
+        msgspec.structs.replace(one, sections=changed.get(own.key, {}).get((own.revision, own.step), msgspec.UNSET))
+        for one, own in zip(found.entries, entries, strict=True)
+    )
+    return msgspec.structs.replace(found, entries=tuple(described)) if changed else found
+
+
+async def _read_at_site(
+    ctx: context.RequestContext, access: operations.Access, key: bytes, request: kv.ReadHistory, limit: int
+) -> kv.History:
+    """The cursor is the number of older changes, which a new change leaves as it is."""
+    if not re.fullmatch(r"[0-9]{0,9}", request.after):
+        raise errors.UsageError("invalid cursor in `after`", hint="pass `next` of the previous page")
+    changes = await site_history.read(ctx, access, key, names.SiteName(request.site), is_prefix=request.prefix)
+    changes, entries, size_bytes = changes[: int(request.after or len(changes))], list[kv.HistoryEntry](), 0
+    while changes and len(entries) < limit and size_bytes < limits.KV_PAGE_BYTES:
+        entry, section = changes.pop()
+        size_bytes += len(entry.key) + len(entry.value or b"")
+        own = _to_api_entry(msgspec.structs.replace(entry, key=entry.key or key), request.encoding)
+        entries.append(msgspec.structs.replace(own, section=section))
+    return kv.History(
+        revision=access.space.usage.revision, recorded=True, entries=tuple(entries), next=str(len(changes) or "")
     )
 
 

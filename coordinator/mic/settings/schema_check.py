@@ -7,10 +7,11 @@ import msgspec
 
 from coordinator.config.key_schemas import checking, excerpts
 from coordinator.mic.keyspace import folder_keys, key_access, owned_folders, schema_problems
-from coordinator.mic.keyspace.sites import effects, sections
-from coordinator.mic.kv import guarded, operations, site_changes
+from coordinator.mic.keyspace.sites import edits, effects, sections
+from coordinator.mic.kv import guarded, operations, site_changes, site_history
 from coordinator.mic.request import context
 from coordinator.mic.settings.staged import surveys
+from coordinator.mic.state import keys
 from coordinator.store import commands
 from coordinator.support import long_work
 from tiercast import errors
@@ -47,7 +48,7 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
             stored = await folder_keys.read_checked(space.store, change.prefix) if change.is_needed(space.owned) else ()
             problems = await anyio.to_thread.run_sync(list, schema_problems.stored_secrets(new, stored))
         if not problems and (request.sections or (prefix in space.owned.sections and not request.partial)):
-            return await _check_sites(ctx, request, prefix, values, change.resulting(space.owned, prefix))
+            return await _check_sites(ctx, caller, request, prefix, values, change.resulting(space.owned, prefix))
         if folders and not problems:
             is_complete = not request.partial and not prefix.startswith(tuple(space.owned.sections))
             find = functools.partial(schema_problems.of_folder, folders, prefix, values, is_complete=is_complete)
@@ -57,6 +58,7 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
 
 async def _check_sites(
     ctx: context.RequestContext,
+    caller: context.Caller,
     request: kv.Check,
     folder: bytes,
     values: dict[bytes, bytes],
@@ -70,11 +72,15 @@ async def _check_sites(
     assert ctx.kv is not None, "the leader always has a keyspace"
     items = sections.complete(request.sections, ctx.kv.owned.sections_of(folder)) if request.sections else None
     outcome = await site_changes.evaluate_write(ctx, folder, writes, schema, items)
+    if items is not None:
+        await ctx.kv.usage.catch_up(ctx.kv.history.written)
+    log = site_history.copy_log(ctx.kv.history, keys.folder_record(keys.KV_SECTIONS, folder))
 
     def describe() -> kv.Checked:
         if not outcome.rejections and outcome.most_table_bytes > limits.KV_SITE_TABLE_BYTES:
             site_changes.table_writes(folder, outcome.table, outcome.next_table)  # a dry run must fail at the limit too
-        return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effects.describe(outcome))
+        authors = edits.find_overwritten(log, caller.name, outcome.before.sections, outcome.after.sections)
+        return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effects.describe(outcome, authors))
 
     return await long_work.run(describe)
 

@@ -4,6 +4,7 @@ A key name that starts with `/` is absolute. Any other key name is relative to `
 byte. A newline is added after a value only on a terminal or between several values.
 """
 
+import functools
 import itertools
 import pathlib
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_listing, kv_outbox, kv_programs, kv_published, kv_requests, kv_site_listing
-from coordinator.cli.commands.keys.settings import kv_schemas, site_text
+from coordinator.cli.commands.keys.settings import kv_schemas, kv_site_writes, site_text
 from coordinator.cli.output import printing
 from coordinator.host import command_group, yes_option
 from tiercast import errors
@@ -163,6 +164,7 @@ def _report_nothing_found(console: session.Session, key: str, *, prefix: bool) -
     metavar="N",
     help="Write only if the key's `mod_revision` is N, as shown by `kv get -o json`.",
 )
+@click.option("--site", metavar="NAME", help="Set the value only at this site, in its section of an owned folder.")
 @kv_published.local_write_options
 @kv_published.wait_options
 @options.system
@@ -179,6 +181,7 @@ def put(  # noqa: PLR0913 one for each option
     socket: str | None,
     wait_s: float | None,
     ttl: float | None = None,
+    site: str | None = None,
 ) -> int:
     """Set the value of a key.
 
@@ -187,7 +190,7 @@ def put(  # noqa: PLR0913 one for each option
 
     With --wait, the command waits until every reachable server has stored the published key, and lists the servers
     that have not stored it. If a reachable server still has not stored the key after the timeout, the exit code is
-    6.
+    6. With --site, it also waits for the site's programs, as `kv apply --wait` does.
 
     With --local, the command sets a key that the local server reports, and returns when the key is on that server's
     disk, even if the server is offline.
@@ -197,18 +200,19 @@ def put(  # noqa: PLR0913 one for each option
         raise errors.UsageError(
             "--if-absent and --if-revision cannot be used together", hint="use only one of the two conditions"
         )
+    if site is not None and socket is not None:
+        raise errors.UsageError("--site and --local cannot be used together")
+    if (site, socket) != (None, None) and (lease or if_absent or if_revision is not None or ttl is not None):
+        option = "--local" if site is None else "--site"
+        raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
+    if site is not None:
+        data = kv_outbox.read_value(console, value, limits.KV_SECTIONS_BYTES)
+        return kv_site_writes.write(console, key, site, data, wait_s, form)
     if socket is not None:
-        if lease or if_absent or if_revision is not None or ttl is not None:
-            raise errors.UsageError("--lease, --ttl, --if-absent and --if-revision cannot be used with --local")
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
         return kv_outbox.write(socket, "put", key, data, wait_s, form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
-    request: dict[str, Any] = {"key": key, "value": key_requests.json_safe_text(data), "lease": lease}
-    if request["value"] is None:
-        coded = [key_requests.to_base64(part) for part in (key.encode(), data)]
-        request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
-    if ttl is not None:
-        request["ttl_s"] = ttl
+    request = _encode_put(key, data) | {"lease": lease} | ({} if ttl is None else {"ttl_s": ttl})
     if wait_s is not None:
         kv_published.require_published(console, key, wait_s)
     if if_absent or if_revision is not None:
@@ -220,6 +224,12 @@ def put(  # noqa: PLR0913 one for each option
         return kv_published.await_delivery(console, key, done, wait_s, form)
     console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
     return exits.Exit.OK
+
+
+def _encode_put(key: str, data: bytes) -> dict[str, Any]:
+    if (text := key_requests.json_safe_text(data)) is not None:
+        return {"key": key, "value": text}
+    return {"key": key_requests.to_base64(key.encode()), "value": key_requests.to_base64(data), "encoding": "base64"}
 
 
 def _read_result(console: session.Session, answer: api_client.Answer, *, is_prefix: bool = False) -> apitypes_kv.Done:
@@ -260,13 +270,25 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
 @click.argument("key", default="")
 @_PREFIX
 @click.option("--purge", is_flag=True, help="Remove the history too, for example of a password stored by mistake.")
+@click.option("--site", metavar="NAME", help="Remove KEY from this site's section, so that the site inherits it again.")
 @kv_published.local_write_options
-@kv_published.local_wait_options
+@functools.partial(
+    kv_published.wait_options,
+    text="With --local, wait until the coordinator has committed the write. With --site, wait for the site's programs.",
+)
 @options.yes
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
 def delete(  # noqa: PLR0913 one for each option
-    key: str, form: str, *, prefix: bool, socket: str | None, wait_s: float | None, yes: bool, purge: bool = False
+    key: str,
+    form: str,
+    *,
+    prefix: bool,
+    socket: str | None,
+    wait_s: float | None,
+    yes: bool,
+    purge: bool = False,
+    site: str | None = None,
 ) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
@@ -277,6 +299,10 @@ def delete(  # noqa: PLR0913 one for each option
         raise errors.UsageError(
             "no key was specified", hint="name a key, or run `tiercast kv del --prefix` to delete all keys"
         )
+    if site is not None:
+        if prefix or purge or socket is not None:
+            raise errors.UsageError("--prefix, --purge and --local cannot be used with --site")
+        return kv_site_writes.write(console, key, site, None, wait_s, form)
     if socket is not None:
         if prefix:
             raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")
@@ -284,7 +310,7 @@ def delete(  # noqa: PLR0913 one for each option
             raise errors.UsageError("--purge cannot be used with --local")
         return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
     if wait_s is not None:
-        raise errors.UsageError("--wait requires --local")
+        raise errors.UsageError("--wait requires --local or --site")
     question = f"delete every key that starts with {key or '/kv/'}{', with its history' if purge else ''}?"
     if prefix and not yes and not console.confirmed(question):
         console.message("nothing was deleted")

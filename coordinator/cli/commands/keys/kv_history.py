@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_listing, kv_requests
-from coordinator.cli.commands.keys.settings import kv_changes, kv_rewind, kv_schemas, kv_stages
+from coordinator.cli.commands.keys.settings import kv_changes, kv_rewind, kv_schemas, kv_sites, kv_stages
 from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.api import kv
@@ -19,6 +19,7 @@ from tiercast.connection import key_requests
 
 RECENT = 100  # changes of a prefix, unless --limit is given
 UNKNOWN = "unknown"
+_ACTIONS = {"create": "added", "update": "changed", "delete": "removed", "move": "moved"}
 _NOTES = {"delete": "(deleted)", "expire": "(expired)", "gap": "(changes may be missing here)"}
 
 
@@ -28,9 +29,10 @@ _NOTES = {"delete": "(deleted)", "expire": "(expired)", "gap": "(changes may be 
 @click.option(
     "--limit", type=click.IntRange(min=1), default=RECENT, show_default=True, help="Show at most this many changes."
 )
+@click.option("--site", metavar="NAME", help="Show the values that this site has had, with their sections.")
 @options.system
 @printing.output_option("table", "json", "yaml")
-def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
+def history(key: str, limit: int, form: str, *, prefix: bool, site: str | None = None) -> int:
     """Show who has changed a key, and its earlier values.
 
     A key has a history if its folder has a schema of its own, or after `tiercast kv configure PREFIX --history`. The
@@ -41,18 +43,20 @@ def history(key: str, limit: int, form: str, *, prefix: bool) -> int:
         raise errors.UsageError(
             "no key was specified", hint="name a key, or run `tiercast kv history --prefix` to see all recent changes"
         )
-    found = key_requests.read_history_blocking(console.client(), key, limit, prefix=prefix)
+    kv_sites.reject_empty(site)
+    found = key_requests.read_history_blocking(console.client(), key, limit, prefix=prefix, site=site or "")
     if not printing.print_structured(console, form, msgspec.json.encode(found)) and found.entries:
-        head = ("REVISION", "TIME", "ACCOUNT", *(("KEY",) if prefix else ()), "VALUE")
+        head = ("REVISION", "TIME", "ACCOUNT", *(("KEY",) if prefix else ()), "VALUE", *(("SECTION",) if site else ()))
         schemas = kv_schemas.read(console, key)
         console.say_coloured(printing.table(head, [_row(entry, schemas, with_key=prefix) for entry in found.entries]))
-        for one in (one for one in schemas.stored if prefix and one.staged):
+        for one in (one for one in schemas.stored if (prefix or site) and one.staged):
             last = kv_stages.read_if_allowed(console, one.prefix)
             for line in () if last is None else kv_stages.describe_history(last):
                 console.message(line)
     if found.next:
         console.message(f"there are more than {printing.count(limit, 'change')}; raise --limit to see older ones")
-    if prefix and console.terminal and form == "table" and found.entries and (newest := found.entries[0].revision):
+    may_undo = prefix and not site and console.terminal and form == "table"
+    if may_undo and found.entries and (newest := found.entries[0].revision):
         command = kv_requests.format_revert(console, key, f"--prefix --to {newest - 1}")
         console.message(f"to undo a change and all later ones, go to the revision before it: `{command}`")
     if found.recorded and prefix and not found.entries:
@@ -71,12 +75,17 @@ def _row(entry: kv.HistoryEntry, schemas: kv_schemas.Schemas, *, with_key: bool)
         note = "(deleted or expired)"
     if entry.type in {"schema", "sections"}:
         note = f"({entry.type} {'set' if entry.value else 'removed'})"
+    if entry.sections:
+        changes = (f"{one.selector} {_ACTIONS.get(one.action, one.action)}" for one in entry.sections)
+        note = wording.escape_line_breaks(f"({wording.listing(changes)})")
+    section = entry.section or ("base" if entry.type == "put" else "")
     return (
         str(entry.revision or unknown),
         unknown if entry.time is None else wording.format_time(entry.time),
         entry.account or ("" if entry.type == "expire" else unknown),
         *((wording.escape_line_breaks(entry.name),) if with_key else ()),
         kv_listing.format_value(entry, schemas) if entry.type == "put" else note,
+        *(() if entry.section is msgspec.UNSET else (wording.escape_line_breaks(section),)),
     )
 
 

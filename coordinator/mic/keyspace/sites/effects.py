@@ -5,7 +5,8 @@ from collections.abc import Collection, Iterator
 
 from coordinator import names
 from coordinator.config.key_schemas import checking
-from coordinator.mic.keyspace.sites import evaluation, losses, resolution
+from coordinator.mic.keyspace.sites import edits, evaluation, losses, resolution
+from coordinator.propagation.keys import site_table
 from tiercast.api import kv, site_values
 from tiercast.common import wording
 
@@ -36,13 +37,13 @@ def invalid_sites(outcome: evaluation.Outcome) -> tuple[site_values.InvalidSites
     )
 
 
-def describe(outcome: evaluation.Outcome) -> site_values.Effect:
+def describe(outcome: evaluation.Outcome, authors: edits.Authors) -> site_values.Effect:
     """Call it in a thread."""
     before, after = outcome.before, outcome.after
     folder, changed = after.base.folder, after.sections.changes_from(before.sections)
     unmatched = after.sections.unmatched(outcome.audience.sites)
     required = [one for one in unmatched if not after.sections.by_selector[one].optional]
-    stored = before.sections.by_selector
+    stored, waiting = before.sections.by_selector, [one for one in unmatched if one in changed]
     changed_keys = (
         () if outcome.rejections else {name for name, _ in before.base.values.items() ^ after.base.values.items()}
     )
@@ -50,7 +51,7 @@ def describe(outcome: evaluation.Outcome) -> site_values.Effect:
     return site_values.Effect(
         prefix=folder.decode(),
         sections=tuple(site_values.SectionChange(selector=one, action=action) for one, action in changed.items()),
-        changes=(*value_changes(outcome), *_waiting_changes(outcome, [one for one in unmatched if one in changed])),
+        changes=(*value_changes(outcome, authors), *_waiting_changes(outcome, waiting, authors)),
         overridden={_text(folder + name): count for name, count in counts if count},
         unmatched=tuple(required),
         newly_unmatched=tuple(one for one in required if one not in stored or stored[one].optional),
@@ -60,17 +61,20 @@ def describe(outcome: evaluation.Outcome) -> site_values.Effect:
     )
 
 
-def value_changes(outcome: evaluation.Outcome) -> list[site_values.ValueChange]:
+def value_changes(outcome: evaluation.Outcome, authors: edits.Authors | None = None) -> list[site_values.ValueChange]:
     """Return the changes at the sites, apart from those that the sites inherit from the base."""
     before, after = outcome.before.base, outcome.after.base
-    found: dict[tuple[bytes, bytes | None, bytes | None, str], list[names.SiteName]] = collections.defaultdict(list)
+    found = collections.defaultdict[tuple[bytes, bytes | None, bytes | None, str, str | None], list[names.SiteName]](
+        list
+    )
     for sites, assignment, _ in outcome.groups:
         own = assignment.overrides()
         old, new = resolution.overrides_of(outcome.table, assignment.earlier).over(before), own.over(after)
         for name in {name for name, _ in old.items() ^ new.items()}:
             if (old.get(name), new.get(name)) != (before.values.get(name), after.values.get(name)):
                 is_inherited = name in new and name not in own.values
-                found[name, old.get(name), new.get(name), "" if is_inherited else own.source(name)] += sites
+                author = _find_author(authors, assignment, name) if authors else ""
+                found[name, old.get(name), new.get(name), "" if is_inherited else own.source(name), author] += sites
     changes = (
         site_values.ValueChange(
             key=_text(after.folder + name),
@@ -78,13 +82,22 @@ def value_changes(outcome: evaluation.Outcome) -> list[site_values.ValueChange]:
             new=None if new is None else _text(new),
             section=selector,
             sites=tuple(sorted(sites)),
+            author=author,
         )
-        for (name, old, new, selector), sites in found.items()
+        for (name, old, new, selector, author), sites in found.items()
     )
     return sorted(changes, key=lambda one: (one.key, one.sites))
 
 
-def _waiting_changes(outcome: evaluation.Outcome, selectors: list[str]) -> Iterator[site_values.ValueChange]:
+def _find_author(authors: edits.Authors, assignment: resolution.Assignment, name: bytes) -> str | None:
+    selectors = reversed((*assignment.selectors, *assignment.earlier.selectors))
+    places = ((selector, _text(one)) for selector in selectors for one in (name, *site_table.parents(name)))
+    return next((authors[place] for place in places if place in authors), "")
+
+
+def _waiting_changes(
+    outcome: evaluation.Outcome, selectors: list[str], authors: edits.Authors
+) -> Iterator[site_values.ValueChange]:
     """Yield the changed values of sections that match no site."""
     folder, stored = outcome.after.base.folder.decode(), outcome.before.sections.by_selector
     for selector in selectors:
@@ -93,7 +106,13 @@ def _waiting_changes(outcome: evaluation.Outcome, selectors: list[str]) -> Itera
             outcome.after.sections.by_selector[selector].values,
         )
         for name in sorted({name for name, _ in old.items() ^ new.items()}):
-            yield site_values.ValueChange(key=folder + name, old=old.get(name), new=new.get(name), section=selector)
+            yield site_values.ValueChange(
+                key=folder + name,
+                old=old.get(name),
+                new=new.get(name),
+                section=selector,
+                author=authors.get((selector, name), ""),
+            )
 
 
 def _text(data: bytes) -> str:

@@ -63,8 +63,8 @@ async def test_a_reader_sees_the_difference_by_site_and_writes_nothing(world):
     assert done.out.splitlines() == [
         "~ till/banner: Welcome -> Hello (last changed by admin) (overridden at 1 site)",
         "~ section site:b2",
-        "~ till/tax: 19 -> 16 at 3 sites (label:country=de): b1, b2, central",
-        "~ till/tills: 6 -> 2 at 1 site (base): b2",
+        "~ till/tax: 19 -> 16 at 3 sites (label:country=de): b1, b2, central (last changed by admin)",
+        "~ till/tills: 6 -> 2 at 1 site (base): b2 (last changed by admin)",
         "0 to create, 1 to update, 0 to delete; 2 sections to change, with an effect on 3 sites",
     ]
     assert (await world.kv_apply(BASE, changed)).exit != 0

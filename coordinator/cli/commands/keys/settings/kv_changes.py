@@ -246,7 +246,7 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
         console.message(note)
     _check_size(plan.changes)
     check_wait(console, plan, review)
-    _check_stages(console, plan, review)
+    check_stages(console, plan, review)
     will_write = not plan.is_empty and not review.dry_run
     if review.form == "plain":
         console.say(_format_plan(plan), paint=_colourise)
@@ -261,7 +261,7 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
     code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
     if will_write and review.is_staged:
         return _follow(console, plan, stage(is_dry_run=False), review, result) or code
-    if plan.is_empty and (last := _settle_stages(console, plan, review)):
+    if plan.is_empty and (last := settle_stages(console, plan, review)):
         return _resume(console, plan, last, review, result)
     done = _write(console, plan, make_plan, functools.partial(_commit, console)) if will_write else None
     if review.wait_s is not None and not review.dry_run and (done is not None or plan.is_owned):
@@ -272,7 +272,7 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
     return code
 
 
-def _check_stages(console: session.Session, plan: Plan, review: Review) -> None:
+def check_stages(console: session.Session, plan: Plan, review: Review) -> None:
     """Raise `RefusedError` if the options ask for a staged change that is impossible, and warn of what may surprise."""
     owner = plan.schemas.find_owner(plan.prefix)
     if not review.is_staged:
@@ -304,7 +304,7 @@ def _stage(
     return change
 
 
-def _settle_stages(console: session.Session, plan: Plan, review: Review) -> staged_changes.Change | None:
+def settle_stages(console: session.Session, plan: Plan, review: Review) -> staged_changes.Change | None:
     """Act on a plan without changes. It withdraws a change in an early stage, which a revert in git could not stop
     otherwise. Return a change in its last stage, or one whose rejected values are still in the folder, if the command
     should resume it.
@@ -320,7 +320,7 @@ def _settle_stages(console: session.Session, plan: Plan, review: Review) -> stag
     if last.has_problem and last.state in {staged_changes.REJECTED, staged_changes.STUCK} and review.is_staged:
         return None if review.dry_run else last
     if is_running:
-        console.message(f"note: this apply ends the staged change by {last.author}, which has other values")
+        console.message(f"note: this command ends the staged change by {last.author}, which has other values")
         if review.dry_run or not (review.yes or console.confirmed("end the staged change?")):
             return None
     if is_running or (last.has_problem and not review.dry_run and review.yes):
@@ -413,10 +413,26 @@ def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run:
     return kv_stages.submit(console, given, is_dry_run=is_dry_run)
 
 
+def write_latest(console: session.Session, make_plan: Callable[[], Plan]) -> tuple[Plan, kv.Done]:
+    """Write a change that nobody reviews, on top of whatever other clients write. Return the plan that succeeded."""
+
+    def send(plan: Plan) -> tuple[Plan, kv.Done] | None:
+        assert plan.guard is not None, "an owned folder always has one"
+        done = kv.Done(revision=plan.guard.revision) if plan.is_empty else _commit(console, plan)
+        return None if done is None else (plan, done)
+
+    return _write(console, make_plan(), make_plan, send, is_reviewed=False)
+
+
 def _write(
-    console: session.Session, shown: Plan, make_plan: Callable[[], Plan], send: Callable[[Plan], _T | None]
+    console: session.Session,
+    shown: Plan,
+    make_plan: Callable[[], Plan],
+    send: Callable[[Plan], _T | None],
+    *,
+    is_reviewed: bool = True,
 ) -> _T:
-    """Send a plan. If another client is quicker, plan again, and continue if the difference is still the same."""
+    """Send a plan. If another client is quicker, plan again, and continue unless a reviewed difference has changed."""
     plan, changed = shown, ""
     for attempt in range(ATTEMPTS):
         if plan.guard is not None and attempt >= STRICT_ATTEMPTS:
@@ -428,7 +444,7 @@ def _write(
             plan = make_plan()
         except kv_checks.SchemaError as error:
             raise errors.ConflictError(error.message, hint="another client has just changed the folder") from None
-        if changed := _describe_difference(shown, plan):
+        if is_reviewed and (changed := _describe_difference(shown, plan)):
             break
     raise errors.ConflictError(
         f"nothing was written, because another client has changed {changed or 'the folder again and again'}",
@@ -467,7 +483,7 @@ def _format_plan(plan: Plan) -> str:
         head = f"{_SIGNS[action]} schema of {format_key(change.prefix.encode())}"
         lines[:0] = (head, *map(text_rendering.escape_invisible, fields))
         summary += f", and the schema to {action}"
-    lines += (line for effect in plan.effects for line in _format_effect(effect, plan))
+    lines += (line for effect in plan.effects for line in format_effect(effect, plan))
     if changes := plan.section_changes:
         sites = {site for effect in plan.effects for change in effect.changes for site in change.sites}
         summary += f"; {wording.count(len(changes), 'section')} to change"
@@ -475,7 +491,7 @@ def _format_plan(plan: Plan) -> str:
     return "no changes" if plan.is_empty else "\n".join((*lines, summary))
 
 
-def _format_effect(effect: site_values.Effect, plan: Plan) -> Iterator[str]:
+def format_effect(effect: site_values.Effect, plan: Plan) -> Iterator[str]:
     """A section gets a line of its own only if no value shows its change."""
     shown = {change.section for change in effect.changes}
     for one in (one for one in effect.sections if one.selector not in shown or one.action in {"delete", "move"}):
@@ -483,7 +499,8 @@ def _format_effect(effect: site_values.Effect, plan: Plan) -> Iterator[str]:
         yield f"{_SIGNS.get(one.action, '~')} section {text_rendering.escape_invisible(one.selector)}{note}"
     for change in effect.changes:
         old, new = (None if text is None else text.encode() for text in (change.old, change.new))
-        yield from _format_values(change.key.encode(), old, new, f" {site_text.format_place(change)}", plan)
+        note = f" {site_text.format_place(change)}{site_text.format_author(change)}"
+        yield from _format_values(change.key.encode(), old, new, note, plan)
     yield from (f"! {text_rendering.escape_invisible(line)}" for line in site_text.describe_losses(effect))
 
 

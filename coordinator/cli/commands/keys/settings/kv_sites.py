@@ -8,12 +8,16 @@ from tiercast.common import wording
 from tiercast.connection import key_requests
 
 
+def reject_empty(site: str | None) -> None:
+    if site == "":
+        raise errors.UsageError("--site is empty", hint="name a site")
+
+
 def read(console: session.Session, key: str, site: str | None = None) -> site_values.FolderSites:
     """Return the values by site of the owned folder that contains a key, and warn of its invalid sites. Raises
     `RefusedError` if the given site does not have the folder.
     """
-    if site == "":
-        raise errors.UsageError("--site is empty", hint="name a site")
+    reject_empty(site)
     ask = key_requests.get("sites", {"key": key, **({"site": site} if site else {})})
     found = console.client().call(ask).as_(site_values.FolderSites)
     for group, text in zip(found.invalid, site_text.describe_invalid(found.prefix, found.invalid), strict=True):

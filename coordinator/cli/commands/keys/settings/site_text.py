@@ -23,6 +23,12 @@ def format_place(change: site_values.ValueChange | site_values.Loss) -> str:
     return wording.escape_line_breaks(f"{text}: {', '.join(change.sites)}" if is_named else text)
 
 
+def format_author(change: site_values.ValueChange) -> str:
+    if change.author is None:
+        return " (last changed by an unknown account)"
+    return change.author and wording.escape_line_breaks(f" (last changed by {change.author})")
+
+
 def describe_losses(effect: site_values.Effect) -> list[str]:
     """Return a line for each of the first mappings that lose entries. Those of changed sections come first."""
     changed = {one.selector for one in effect.sections}
@@ -84,7 +90,9 @@ def describe_export(count: int) -> list[str]:
 def describe_write(count: int, *, is_prefix: bool) -> str:
     """Return the note for a plain write, given `overriding_sites` of its response."""
     what = "some of these keys" if is_prefix else "this key"
-    return f"note: {_subject(count)} {what}, and only `tiercast kv apply --sites` changes the values there"
+    return (
+        f"note: {_subject(count)} {what}, and only --site NAME or `tiercast kv apply --sites` changes the values there"
+    )
 
 
 def _subject(count: int) -> str:

@@ -25,18 +25,9 @@ async def read(
     owned folder or the site does not get that folder.
     """
     access = operations.Access(ctx, caller)
-    key, space = access.prefix(request.key, "", writes=False), access.space
-    await space.load_schemas()
-    if (schema := space.owned.covering(key) or space.owned.schemas.get(key + b"/")) is None:
-        raise errors.NotFoundError(
-            f"{upward_keys.format_key(key)} is not in an owned folder, so it has no values by site",
-            hint="name a key or a prefix within a folder that has a schema of its own",
-        )
-    folder, site = schema.prefix, names.SiteName(request.site)
-    access.rights.check_read(folder)
+    space, site = access.space, names.SiteName(request.site)
+    folder = await find_folder(ctx, access, access.prefix(request.key, "", writes=False), site)
     audience = site_changes.audience(ctx, folder)
-    if site and not (audience.is_published and site in audience.sites):
-        raise _unknown_site_error(ctx, folder, site)
     async with space.hold(folder):  # the keys and the table must belong to one revision
         revision = (await space.store.scan(folder, limit=1)).revision
         content, table = await site_changes.read_content(space, folder)
@@ -54,13 +45,30 @@ async def read(
             sites=tuple(sorted(audience.sites)) if audience.is_published else (),
             sections=() if site else tuple(content.sections.by_selector.values()),
             differences=() if site else tuple(_differences(content, table)),
-            values=tuple(_values(content, table, table.row(site))) if site else (),
+            values=tuple(list_values(content, table, table.row(site))) if site else (),
             invalid=invalid,
         )
 
     if site and table.is_closed and site not in table.rows:
         raise errors.NoCoordinatorError(f"the values of site {site} are still being computed", hint="try again shortly")
     return await long_work.run(describe)
+
+
+async def find_folder(
+    ctx: context.RequestContext, access: operations.Access, key: bytes, site: names.SiteName
+) -> bytes:
+    """Return the owned folder that contains a key. Raises the errors of `read`."""
+    await access.space.load_schemas()
+    if (schema := access.space.owned.covering(key) or access.space.owned.schemas.get(key + b"/")) is None:
+        raise errors.NotFoundError(
+            f"{upward_keys.format_key(key)} is not in an owned folder, so it has no values by site",
+            hint="name a key or a prefix within a folder that has a schema of its own",
+        )
+    access.rights.check_read(schema.prefix)
+    audience = site_changes.audience(ctx, schema.prefix)
+    if site and not (audience.is_published and site in audience.sites):
+        raise _unknown_site_error(ctx, schema.prefix, site)
+    return schema.prefix
 
 
 def _unknown_site_error(ctx: context.RequestContext, folder: bytes, site: str) -> errors.NotFoundError:
@@ -84,7 +92,9 @@ def _sources(content: evaluation.Content, table: site_table.Table, row: site_tab
     return own._replace(sources=sources)
 
 
-def _values(content: evaluation.Content, table: site_table.Table, row: site_table.Row) -> Iterator[site_values.Value]:
+def list_values(
+    content: evaluation.Content, table: site_table.Table, row: site_table.Row
+) -> Iterator[site_values.Value]:
     base, cells, own = content.base, table.cells_of(row), _sources(content, table, row)
     for name in sorted({*base.entries, *own.values}) if row.state is not site_table.State.WITHHELD else ():
         entry = site_table.visible(base.folder, name, row, cells.get(name), base.entries.get(name))
