@@ -225,7 +225,7 @@ async def test_a_rejection_fails_every_wait_until_the_folder_is_reverted(world):
     assert (done.exit, done.out.splitlines()[1:]) == (
         5,
         [
-            "1 of 2 reporting programs use the current settings",
+            "1 of 2 reporting processes use the current settings",
             f"rejected by shop on w (pid 2), which keeps revision {good}: port:\\ntoo high",
         ],
     )

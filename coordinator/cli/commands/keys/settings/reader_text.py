@@ -23,9 +23,19 @@ _UNCOUNTED: Final = {
 }
 
 
+_COUNTED: Final = readers.CURRENT, readers.WAITING, readers.REJECTED, readers.CALLBACK_FAILED
+
+
+def _choose_nouns(listed: Sequence[readers.Reader]) -> tuple[str, str]:
+    """A list has a row for each process, so it counts programs only if each of them has one process."""
+    programs = {(one.server, one.role or (one.account, one.program)) for one in listed}
+    return ("program", "programs") if len(programs) == len(listed) else ("process", "processes")
+
+
 def summarise(state: readers.Readers, written: int = 0) -> str:
     total = state.current + state.waiting + state.rejected + state.callback_failed
-    programs, settings = wording.count(total, "reporting program"), written and f"revision {written}"
+    nouns = _choose_nouns([one for one in state.readers if one.state in _COUNTED])
+    programs, settings = wording.count(total, *(f"reporting {one}" for one in nouns)), written and f"revision {written}"
     text = f"{state.current} of {programs} {'uses' if total == 1 else 'use'} {settings or 'the current settings'}"
     text = text if total else "no program is reporting"
     if sites := len(state.offline_sites):
@@ -54,7 +64,7 @@ def _row(group: Sequence[readers.Reader]) -> dict[str, str]:
         "ROLE": first.role,
         "SITE": wording.listing(dict.fromkeys(one.site for one in group if one.site), 1),
         "HOST": wording.listing(dict.fromkeys(one.host for one in group), HOSTS),
-        "PID": f"({len(group)} programs)" if len(group) > 1 else str(first.pid or ""),
+        "PID": f"({len(group)} {_choose_nouns(group)[1]})" if len(group) > 1 else str(first.pid or ""),
         "REVISION": str(first.revision or ""),
         "STATE": _describe_state(first),
     }
