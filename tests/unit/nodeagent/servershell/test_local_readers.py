@@ -7,12 +7,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.host import procfs
+from coordinator.host import procfs, program_problems
 from coordinator.propagation.keys import reader_table
 from nodeagent.servershell.local import local_readers
+from nodeagent.supervision import exits
 from tests.support import local_agent, mic_world
 from tiercast import errors
-from tiercast.api import readers
+from tiercast.api import program_messages, readers
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -37,6 +38,26 @@ def report(agent, name="till", sender=OWNER, allowed=(b"",), **fields):
 
 async def states(agent, revision=None):
     return {one.role or one.program: one.state for one in (await agent.ask(revision)).listed}
+
+
+async def test_only_the_unasked_exits_of_a_role_are_failures(agent):
+    agent.place("till", settings="till/")
+    ends = (program_messages.Exit(at, why) for at, why in enumerate(("crash", "change", "probe", "lost", "request")))
+    agent.files.logs.mkdir()
+    exits.write(str(agent.files.logs / "till.log"), program_messages.History(exits=tuple(ends)))
+    assert [one.failed_ago_s for one in (await agent.ask()).listed] == [(agent.time.now, agent.time.now - 2)]
+
+
+async def test_the_problem_of_a_client_without_reports_is_a_rejection_of_unchanged_keys(agent):
+    agent.place("till")
+    (state := agent.files.state / "till").mkdir(parents=True)
+    program_problems.report(state, "Till", f"main rejects revision {agent.revision} of the settings in /kv/till/")
+    assert await states(agent) == {"till": "rejected"}
+    for folder, expected in (("/kv/signs/", "rejected"), ("/kv/till/", "waiting")):
+        await agent.publish(folder, text="open")
+        assert await states(agent) == {"till": "waiting"}
+        agent.time.now += local_readers.NOTICE_S
+        assert await states(agent) == {"till": expected}
 
 
 async def test_a_program_waits_only_after_a_change_of_its_own_folder(agent):
