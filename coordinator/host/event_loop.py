@@ -57,11 +57,22 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
     anyio.run(run_with_handler, backend_options={"loop_factory": factory()})
 
 
+def _is_abandoned_handshake(context: dict[str, Any]) -> bool:
+    """Return whether uvloop has tried to finish TLS on a connection that it has closed itself. That happens if the
+    peer's handshake arrives just as the attempt to connect times out. The caller has already got its timeout.
+    """
+    error = context.get("exception")
+    is_of_tls = isinstance(error, RuntimeError) and context["message"] == "Fatal error on SSL protocol"
+    return is_of_tls and f"{context.get('transport')!r}; the handler is closed" in str(error)
+
+
 def handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log an exception that has reached the event loop, and count it if it comes from a connection."""
     error, listener = context.get("exception"), context.get(connection_errors.LISTENER)
     if isinstance(error, asyncio.InvalidStateError) and "set_result" in context["message"]:
         return  # anyio wakes a cancelled wait if its Unix socket becomes ready in the same iteration, and loses nothing
+    if _is_abandoned_handshake(context):
+        return
     if error is None or not (listener or "protocol" in context):
         loop.default_exception_handler(context)
         return

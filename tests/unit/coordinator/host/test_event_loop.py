@@ -11,6 +11,7 @@ import anyio.abc
 import pytest
 
 from coordinator.host import event_loop
+from coordinator.support import connection_errors
 
 _COUNTED = """
 import os
@@ -63,3 +64,22 @@ def test_a_read_that_is_cancelled_as_data_arrives_logs_no_error(factory, caplog)
 
     anyio.run(race, backend_options={"loop_factory": factory})
     assert ["set_result" in record.getMessage() for record in caplog.records] == [False]
+
+
+@pytest.mark.parametrize(("message", "count"), [("Fatal error on SSL protocol", 0), ("Fatal error on transport", 1)])
+def test_tls_that_continues_on_an_abandoned_connection_is_no_internal_error(message, count):
+    async def report():
+        loop, (near, far) = asyncio.get_running_loop(), socket.socketpair()
+        far.setblocking(False)
+        with far:
+            transport, protocol = await loop.connect_accepted_socket(asyncio.Protocol, near)
+            transport.abort()
+            await loop.sock_recv(far, 1)
+        with pytest.raises(RuntimeError) as raised:
+            transport.write(b"the end of the handshake")
+        context = {"message": message, "exception": raised.value, "transport": transport, "protocol": protocol}
+        event_loop.handle_exception(loop, context)
+        return connection_errors.tally().total
+
+    with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
+        assert runner.run(report()) == count
