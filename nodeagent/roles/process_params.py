@@ -370,6 +370,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "the whole folder of `settings` as a JSON object, instead of a variable for each key."
         ),
     ] = None
+    settings_turns: Annotated[
+        bool,
+        _description(
+            "Whether the role's replicas at a site take turns to restart for a change of `settings`, so that one of "
+            "them stays ready. It requires a `ready` probe other than `after`."
+        ),
+    ] = False
 
     @property
     def restart_policy(self) -> str:
@@ -440,9 +447,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def _check_settings(self) -> None:
         if (folder := self.settings) is None:
-            if self.settings_json is not None:
-                raise ValueError("settings_json requires settings, which names the folder")
+            if self.settings_json is not None or self.settings_turns:
+                given = "settings_turns" if self.settings_turns else "settings_json"
+                raise ValueError(f"{given} requires settings, which names the folder")
             return
+        if self.settings_turns and self.ready.after is not None:
+            raise ValueError("settings_turns requires a ready probe that checks the program: tcp, http, exec or notify")
         if self.ready.done:
             raise ValueError(
                 "settings cannot be combined with ready.done; run a program that exits with `tiercast kv exec --local`"
@@ -489,6 +499,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift", "restart_when"),
+    "settings_turns",
     *("standby", "synced", "promote", "position", "standby_on", "lease", "voters", "data_directory"),
     *("identity", "group_identity"),  # the role host restarts a role that gets other data
 )

@@ -76,7 +76,7 @@ from nodeagent.servershell.monitoring import (
     timed,
 )
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
-from nodeagent.servershell.restarts import peer_replicas
+from nodeagent.servershell.restarts import peer_replicas, settings_turns
 from nodeagent.servershell.services import on_demand
 from nodeagent.servershell.standbys import failover, promotion
 from nodeagent.servershell.upgrades import compatibility_mode, installation
@@ -246,12 +246,15 @@ class ServerShell:
         assert place.ground.own is not None
         join_endpoint = enrollment.JoinEndpoint(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
+        turns = settings_turns.SiteTurns(self.machine, place.ground)
+        self._window.answer_turn = turns.answer
         replicas = peer_replicas.Listener(
             place.ground.own,
             lambda: self.machine.subscriber.ack,
             own_report.PeerInfoProvider(self.machine),
             self._services.serve_peer,
             self._addresses,
+            turns.serve_peer,
         )
         self._streams = streams.Router(
             {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}

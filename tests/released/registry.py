@@ -97,7 +97,7 @@ from nodeagent.roles.jobs import job_role
 from nodeagent.roles.programs import data_watch, settings_feed
 from nodeagent.servershell.local import local_view, view_socket
 from nodeagent.servershell.monitoring import role_metrics
-from nodeagent.servershell.restarts import peer_replicas
+from nodeagent.servershell.restarts import peer_replicas, settings_turns
 from nodeagent.servershell.services import service_stream
 from nodeagent.servershell.standbys import failover, promotion, votes
 from nodeagent.servershell.upgrades import upgrade
@@ -372,6 +372,7 @@ _JSON: dict[str, Any] = {
     "report of replicas": peer_replicas.Report,
     "request for the revision of a peer": peer_replicas.PackageRequest,
     "request to follow the services of a peer": peer_replicas.WatchRequest,
+    "turns of a peer": settings_turns.ServerState,
     "services of a peer": service_stream.Report,
     "services of a server or a site": service_messages.ServiceList,
     "names on the view socket": service_messages.LocalNames,

@@ -11,6 +11,7 @@ from coordinator.config import (
     networks,
     public_addresses,
     references,
+    replica_sets,
     topology,
 )
 from coordinator.config.rules import rule_input
@@ -102,6 +103,16 @@ def _externally_reached_interfaces(
             reason = f"the other instances of {placed.name} connect to it"
             yield (placed.server, placed.interface), reason
             yield (placed.server, expansion.control_interface(document.servers[placed.server])), reason
+        if (
+            placed.params.get("settings_turns")
+            and placed.enabled
+            and placed.server
+            and placed.server in document.servers
+        ):
+            others = replica_sets.others_at_site(expanded, placed.server, replica_sets.name_of(expanded, placed))
+            if (replica := next(others, None)) is not None:
+                reason = f"{replica[0]} connects to it, so that {replica[1]} can take turns with {placed.name}"
+                yield (placed.server, expansion.control_interface(document.servers[placed.server])), reason
     for endpoint in admin_access.endpoints(expanded):
         yield (
             (endpoint.server, expanded.roles[endpoint.role].interface),

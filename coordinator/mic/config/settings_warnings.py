@@ -90,18 +90,21 @@ def _describe_replicas(wanted: expansion.Expanded, active: expansion.Expanded) -
         yield (
             f"the replicas {wording.listing(sorted(roles))} restart together when a key in "
             f"{upward_keys.format_key(folder)} changes{elsewhere}; `keep` does not apply to settings, so give "
-            "each replica its own folder if one of them must keep serving"
+            "them a `ready` probe and `settings_turns: true` if one of them must keep serving"
         )
 
 
 def _group_replicas(expanded: expansion.Expanded) -> dict[tuple[str, str, bytes], list[str]]:
-    """Return the roles with `settings` by their replica set, site and folder."""
+    """Return the roles with `settings` by their replica set, site and folder, unless all of them take turns."""
     groups: dict[tuple[str, str, bytes], list[str]] = {}
+    without_turns = set[tuple[str, str, bytes]]()
     for placed in expanded.by_type.get(references.PROCESS, ()):
         if isinstance(folder := placed.params.get("settings"), str) and placed.site:
             key = replica_sets.name_of(expanded, placed), placed.site, published_keys.absolute_key(folder)
             groups.setdefault(key, []).append(placed.name)
-    return groups
+            if not placed.params.get("settings_turns"):
+                without_turns.add(key)
+    return {key: groups[key] for key in without_turns}
 
 
 def _list_folders(folders: set[bytes]) -> str:

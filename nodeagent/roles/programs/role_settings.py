@@ -4,7 +4,8 @@
 
 Invariants:
 
-- A freeze or `restart_when` delays every restart of a working program, and never the return from values that fail.
+- A freeze, `restart_when` or the turn of another replica delays every restart of a working program, and never the
+  return from values that fail.
   A freeze also lets the program leave the values of a staged change that has gone back.
 - A failure counts against the role's parameters only if no other values are left to try.
 - The role's status names the folder. Only the acknowledgement, which the folder's readers see, has the reason.
@@ -22,7 +23,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import role
-from coordinator.host import settings_fallback, settings_variables
+from coordinator.host import settings_fallback, settings_turns, settings_variables
 from coordinator.support import masking
 from nodeagent.roles import durations
 from nodeagent.roles.programs import program, readiness, settings_feed
@@ -44,6 +45,7 @@ class Values(NamedTuple):
 
     variables: Mapping[str, str]
     snapshot: settings_feed.Snapshot
+    digest: str
 
 
 class Control(NamedTuple):
@@ -117,6 +119,7 @@ class RoleSettings:
             with contextlib.suppress(errors.UsageError):
                 values = self._to_values(settings_feed.Snapshot(previous.keys, 0))
                 self._fallback.previous = settings_fallback.Previous(values, previous.until - self._wall_offset_s())
+        self._turns, self._passes_probes = settings_turns.TurnTaker(self._fallback), False
         self._latest: settings_feed.Snapshot | None = None
         self._invalid = ""
         """Why the keys of `_latest` cannot be variables."""
@@ -128,7 +131,7 @@ class RoleSettings:
         self._busy_since = self._started_at = math.inf
         self._is_switching = self._is_finished = self._is_stopping = self._may_start = False
         self._number = int(self._now() * 1000)  # above the numbers of the role's earlier instances
-        self._sent: readers.Ack | None = None
+        self._sent: object = None
         self._has_read, self._wake, self._wake_reporter = anyio.Event(), anyio.Event(), anyio.Event()
         self._deciding = anyio.CancelScope()
 
@@ -145,6 +148,8 @@ class RoleSettings:
         """Leave the program alone from now on, because the role is stopping."""
         self._is_stopping = True
         self._deciding.cancel()
+        self._turns.withdraw()
+        self._changed()
 
     async def close(self) -> None:
         """Tell the agent that the program has stopped."""
@@ -169,6 +174,7 @@ class RoleSettings:
         if machine.phase is readiness.Phase.READY:
             self._fallback.on_ready(self._now())
         self._unhealthy = machine.report.detail if machine.report.code == role.PROBE_FAILED else ""
+        self._passes_probes = machine.phase is readiness.Phase.READY and not self._unhealthy
         self._changed()
 
     def on_failure(self, reason: str, *, is_clean: bool = False) -> bool:
@@ -229,7 +235,8 @@ class RoleSettings:
 
     def _to_values(self, snapshot: settings_feed.Snapshot) -> Values:
         variables = convert(self._control.current(), snapshot)
-        return Values({name: text for name, text in variables.items() if name not in self._overriding}, snapshot)
+        own = {name: text for name, text in variables.items() if name not in self._overriding}
+        return Values(own, snapshot, settings_turns.compute_digest(snapshot.keys))
 
     def _on_read(self, result: settings_feed.Snapshot | errors.TiercastError) -> None:
         self._sent = None  # the agent may have restarted
@@ -267,6 +274,7 @@ class RoleSettings:
             while True:
                 self._wake = anyio.Event()
                 await self._perform(self._fallback.advance(self._now()))
+                self._observe_turn()
                 await self._save()
                 self._wake_reporter.set()
                 self._context.changed()
@@ -279,6 +287,7 @@ class RoleSettings:
         fallback, may_start, self._may_start = self._fallback, self._may_start, False
         if step is not settings_fallback.Step.RESTART:
             self._postponed, self._busy_since = "", math.inf
+            self._turns.withdraw()
         if step is settings_fallback.Step.ABANDON or (self._unhealthy and fallback.has_other_values):
             timeout = self._control.current().params.start_timeout
             late = f"the program did not become ready within {timeout}"
@@ -295,11 +304,28 @@ class RoleSettings:
         is_due = (
             started_at == self._started_at and self._fallback.advance(self._now()) is settings_fallback.Step.RESTART
         )
+        if is_due and not self._postponed and self._takes_turns():
+            self._postponed = self._ask_for_turn()
+        else:
+            self._turns.withdraw()
         if is_due and not self._postponed:
             self._is_switching, self._busy_since = True, math.inf
             self._note(f"restarting the program for the settings in {self._feed.prefix}")
             self._changed()
             await self._control.restart(lambda: self._fallback.on_stop(self._now()))
+
+    def _takes_turns(self) -> bool:
+        return self._control.current().params.settings_turns
+
+    def _observe_turn(self) -> None:
+        self._turns.observe(self._now(), is_serving=self._passes_probes and not self._is_stopping)
+
+    def _ask_for_turn(self) -> str:
+        """Return why the restart must wait. The request travels with the next report."""
+        decision = self._turns.ask(self._now(), is_down=bool(self._unhealthy))
+        if decision.is_granted and decision.reason:
+            self._note(f"warning: {decision.reason}")
+        return "" if decision.is_granted else decision.reason
 
     async def _ask_about_freeze(self) -> str:
         running, newest = (
@@ -354,24 +380,28 @@ class RoleSettings:
         used = None if fallback.in_use is None else fallback.in_use.snapshot
         if used is not None and used.keys != latest.keys and used.revision >= latest.revision:
             used = None  # a restore has renumbered the store since the values were saved
-        reason = self._invalid or fallback.rejection
+        reason = self._invalid or fallback.rejection or self._turns.rejection
+        if not reason and fallback.in_use is not fallback.newest:
+            ack = msgspec.structs.replace(ack, ready_timeout_s=self._start_timeout_s())
         return msgspec.structs.replace(
             ack,
             revision=used.revision if used else 0,
             keys=len((latest if reason else used or latest).keys),
             rejected=latest.revision if reason else 0,
             reason=_fit(reason or fallback.suspicion),
-            postponed="" if reason else _fit(self._postponed),
+            postponed="" if reason else _fit(self._turns.postponed or self._postponed),
         )
 
     async def _report(self) -> None:
         due_at = 0.0
         while True:
             self._wake_reporter = anyio.Event()
-            if (ack := self._build_ack()) != self._sent or self._now() >= due_at:
-                self._sent = ack
+            state = (ack := self._build_ack()), self._takes_turns() and self._turns.summarize(self._now())
+            if state != self._sent or self._now() >= due_at:
+                self._sent = state
                 try:
-                    due_at = self._now() + await self._send(ack)
+                    pause_s = await self._send(ack)
+                    due_at = self._now() + pause_s
                 except errors.TiercastError:
                     due_at = self._now() + readers.ATTEMPT_S
             with anyio.move_on_after(math.inf if ack.closed else due_at - self._now()):
@@ -379,11 +409,19 @@ class RoleSettings:
 
     async def _send(self, ack: readers.Ack) -> float:
         self._number += 1
-        return await self._feed.acknowledge(msgspec.structs.replace(ack, number=self._number, pid=os.getpid()))
+        turn = self._turns.describe(self._now()) if self._takes_turns() else None
+        ack = msgspec.structs.replace(ack, number=self._number, pid=os.getpid(), turn=turn)
+        acked = await self._feed.acknowledge(ack)
+        if turn is not None and acked.turn:
+            self._turns.on_decision(turn, acked.turn)
+            if acked.turn.is_granted:
+                self._wake.set()
+        return acked.next_s
 
     # --- helpers ---------------------------------------------------------------------------------------------------
 
     def _changed(self) -> None:
+        self._observe_turn()
         self._wake.set()
         self._wake_reporter.set()
         self._context.changed()

@@ -20,6 +20,7 @@ from tiercast.connection import local_socket
 from tiercast.connection.portable import agent
 
 RETRY_S = 1.0
+TURN_S = 10.0  # the agent asks its peers twice, and waits for up to 3 s each time
 
 
 class Snapshot(NamedTuple):
@@ -86,9 +87,16 @@ class Feed:
         own = (one for one in freeze.withdrawals if one.folder.startswith(self.prefix))
         return 0.0 if any(one.first <= running < one.end <= newest for one in own) else freeze.until
 
-    async def acknowledge(self, ack: readers.Ack) -> float:
-        """Send a report, and return the seconds until the next one is due."""
-        return msgspec.json.decode(await self._ask({"ack": msgspec.to_builtins(ack)}), type=readers.Acked).next_s
+    async def acknowledge(self, ack: readers.Ack) -> readers.Acked:
+        """Send a report. After a rollback, the agent can be older than this worker, and know fewer fields."""
+        fields = msgspec.to_builtins(ack)
+        try:
+            line = await self._ask({"ack": fields}, TURN_S if ack.turn else readers.ATTEMPT_S)
+        except errors.UsageError:
+            if fields.pop("ready_timeout_s", None) is None:
+                raise
+            line = await self._ask({"ack": fields})
+        return msgspec.json.decode(line, type=readers.Acked)
 
     async def _ask(self, request: Mapping[str, object], timeout_s: float = readers.ATTEMPT_S) -> bytes:
         with (

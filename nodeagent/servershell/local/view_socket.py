@@ -115,6 +115,7 @@ class LocalViewServer:
         self._on_crowded, self._is_crowded = on_crowded, False
         self._watch_services = watch_services
         self.find_freeze: Callable[[], local_view.LocalFreeze] = local_view.LocalFreeze
+        self.answer_turn: Callable[[readers.Ack], Awaitable[readers.Acked]] | None = None
         self._keys, self._writes, self._reports = keys, writes, reports
         self._get_view = look
         self._seen: local_view.LocalView | None = None
@@ -202,14 +203,16 @@ class LocalViewServer:
             beginning = await self._serve_further_sends(stream, raw, None if is_owner else uid)
             request = await _read_request(stream, beginning)
         if request.ack is not None:
-            await _send(stream, self._record(request.ack, local_readers.Sender(pid, uid, is_owner)))
+            await _send(stream, await self._record(request.ack, local_readers.Sender(pid, uid, is_owner)))
         else:
             await self._answer_read(stream, request, None if is_owner else uid)
 
-    def _record(self, ack: readers.Ack, sender: local_readers.Sender) -> readers.Acked:
+    async def _record(self, ack: readers.Ack, sender: local_readers.Sender) -> readers.Acked:
         if self._reports is None or self._keys is None:
             raise errors.UsageError("this socket does not accept acknowledgements")
         self._reports.record(ack, sender, (b"",) if sender.is_owner else self._keys.granted_prefixes(sender.uid))
+        if ack.turn is not None and sender.is_owner and self.answer_turn is not None:
+            return await self.answer_turn(ack)
         return readers.Acked()
 
     async def _answer_read(self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None) -> None:

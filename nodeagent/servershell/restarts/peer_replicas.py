@@ -7,7 +7,8 @@ because the replica that it waits for may have moved to another relay during its
 
 The same report tells the users of a rotated secret how far each of them is (`rotation`), and tells a new server which
 revision its site runs (`joining`). After the report, a new server can request that revision, and any
-server can ask to follow the state of this server's programs (`services.service_stream`).
+server can ask to follow the state of this server's programs (`services.service_stream`), or for the turns of its
+roles (`settings_turns`).
 """
 
 import contextlib
@@ -81,8 +82,9 @@ class PackageRequest(msgspec.Struct, frozen=True, array_like=True):
     application: str = ""
 
 
-WatchRequest: TypeAlias = dict[Literal["services"], bytes]
-"""A request to follow this server's services. The value is the sender's membership record."""
+WatchRequest: TypeAlias = dict[Literal["services", "turns"], bytes]
+"""A request to follow this server's services, or for its roles' turns. The value is the sender's membership record."""
+Continuation: TypeAlias = Callable[[streams.Stream, bytes], Awaitable[None]]
 _REPORT = msgspec.msgpack.Decoder(Report)
 
 
@@ -113,10 +115,11 @@ class Listener:
         own: link.LocalCredentials,
         ack: Callable[[], messages.AckState | None],
         agent: Agent | None = None,
-        serve_watch: Callable[[streams.Stream, bytes], Awaitable[None]] | None = None,
+        serve_watch: Continuation | None = None,
         addresses: Callable[[], Iterable[str]] = tuple,
+        serve_turns: Continuation | None = None,
     ) -> None:
-        self._serve_watch, self._addresses = serve_watch, addresses
+        self._serve_watch, self._serve_turns, self._addresses = serve_watch, serve_turns, addresses
         self._own, self._ack, self._agent = own, ack, agent
 
     async def attend(self, connected: socket.socket, until: float) -> None:
@@ -127,14 +130,13 @@ class Listener:
                 await stream.send(msgspec.msgpack.encode(self._report()))
                 if self._agent is not None:
                     request = msgspec.msgpack.decode(await stream.receive(), type=PackageRequest | WatchRequest)
-                    if not isinstance(request, PackageRequest):
-                        if self._serve_watch is not None:
-                            await self._serve_watch(stream, request.get("services", b""))
-                        return
-                    package = await self._agent.package(stream.peer, request.admission, request.application)
-                    for offset in range(0, len(package) + PIECE_BYTES, PIECE_BYTES):  # the last piece is empty
-                        await stream.send(package[offset : offset + PIECE_BYTES])
-                    await stream.receive()  # the client closes first, so that it gets the whole response
+                    if isinstance(request, PackageRequest):
+                        package = await self._agent.package(stream.peer, request.admission, request.application)
+                        await send_pieces(stream, package)
+                    elif "turns" in request and self._serve_turns is not None:
+                        await self._serve_turns(stream, request["turns"])
+                    elif self._serve_watch is not None:
+                        await self._serve_watch(stream, request.get("services", b""))
 
     def _report(self) -> Report:
         ack, agent = self._ack(), self._agent
@@ -217,14 +219,28 @@ async def fetch_progress(
 
 async def fetch_package(env: driver.DriverEnv, address: str, request: PackageRequest) -> bytes | None:
     """Return the revision that a server runs as a `revision_package`, or None if the server does not supply it."""
+    return await fetch_pieces(env, address, request, revision_package.PACKAGE_BYTES)
+
+
+async def send_pieces(stream: streams.Stream, data: bytes) -> None:
+    """Send a response of any size. Ends with one of `PROBLEMS` when the client closes the connection."""
+    for offset in range(0, len(data) + PIECE_BYTES, PIECE_BYTES):  # the last piece is empty
+        await stream.send(data[offset : offset + PIECE_BYTES])
+    await stream.receive()  # the client closes first, so that it gets the whole response
+
+
+async def fetch_pieces(
+    env: driver.DriverEnv, address: str, request: PackageRequest | WatchRequest, limit_bytes: int
+) -> bytes | None:
+    """Return the response to a request that follows the report, or None if there is none or it is too large."""
     with contextlib.suppress(*PROBLEMS), contextlib.closing(await dial(env, address)) as stream:
         await stream.receive()
         await stream.send(msgspec.msgpack.encode(request))
-        package = bytearray()
-        while len(package) <= revision_package.PACKAGE_BYTES:
+        data = bytearray()
+        while len(data) <= limit_bytes:
             if not (piece := await stream.receive()):
-                return bytes(package)
-            package += piece
+                return bytes(data)
+            data += piece
     return None
 
 

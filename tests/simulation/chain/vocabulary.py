@@ -86,7 +86,7 @@ KEYS = {
         "voters": ({"exclude": ["b1c"]},),
         **_all(OMITTED, "synced promote position stateful"),
         **_all(STEP, "command environment directory artifacts secrets ready stop restart_when standby"),
-        **_all(STEP, "schedule parameters retries retry_delay follows settings"),
+        **_all(STEP, "schedule parameters retries retry_delay follows settings settings_turns"),
         **_all(NOT_SIMULATED, "files reload check applied health pre_start post_stop"),
         **_all(NOT_SIMULATED, "user group umask nice io_priority limits"),
         **_all(UNUSED, "settings_json start_after keys standby_on spread timeout catch_up"),

@@ -1,6 +1,7 @@
 """A kiosk gets its settings through the parameter `settings`, and some values keep it from working.
 
-The kiosk's only key names its behaviour, followed by the time of the change.
+The kiosk's only key names its behaviour, followed by the time of the change. The kiosks take turns from the moment at
+which a site gets its second one.
 """
 
 import functools
@@ -106,6 +107,8 @@ def add_kiosk(world, server):
             "start_timeout": f"{START_TIMEOUT_S}s",
         }
         wanted["templates"].setdefault(KIOSK, {"type": "process", "params": params})
+        if document.site_of(wanted, server) in {document.site_of(wanted, other) for other in _servers(world)}:
+            wanted["templates"][KIOSK]["params"]["settings_turns"] = True
         document.place(wanted, f"{KIOSK}-{server}", server, {"like": KIOSK})
 
     is_free = document.site_of(world.document, server) and f"{KIOSK}-{server}" not in world.document["roles"]
@@ -126,6 +129,21 @@ def _check_recovery(world):
         raise BrokenPromiseError("P7", f"the kiosks of {down()} stay down because of their settings")
     if _write(world, "good"):  # the chain must end without a warning
         world.wait(2 * START_S)
+        if world.document["templates"].get(KIOSK, {}).get("params", {}).get("settings_turns"):
+            _check_turns_end(world)
+
+
+def _check_turns_end(world):
+    def behind():
+        newest = world.notes["kiosk values"][-1]
+        serving = (run for name in _servers(world) for run in _runs(world, name) if run.serves)
+        return [run.server for run in serving if run.value != newest]
+
+    if not world.wait_for(RECOVERY_S, lambda: not behind()):
+        listed = world.tiercast("kv", "readers", FOLDER, "-o", "json").json()["readers"]
+        if queued := [one["role"] for one in listed if "after a report" not in one["postponed"] and one["awaits_turn"]]:
+            raise BrokenPromiseError("P7", f"{queued} never get their turn")
+    world.wait(2 * START_S)
 
 
 @registry.action(weight=6, when=_has_kiosks, often=registry.together_with("add_kiosk"), what=BEHAVIOURS)
@@ -207,6 +225,20 @@ def expect_kiosk(world, server, value, starts):
     runs, wanted = _runs(world, server), world.notes["kiosk values"][value]
     if not (runs[-1].serves and runs[-1].value == wanted and len(runs) == starts):
         raise BrokenPromiseError("story", f"the kiosk has started with {[run.value for run in runs]}")
+
+
+@registry.action(weight=0, down=(1,), tried=(1,))
+def expect_kiosk_turns(world, down, tried):
+    """For stories: at most this many kiosks were down together since the last call, and so many have tried the newest
+    value.
+    """
+    since, world.notes["kiosk turns"] = world.notes.get("kiosk turns", KERNEL.now), KERNEL.now
+    ends = (run.ended_at for run in _runs(world) if since <= run.ended_at < math.inf)
+    serving = (sum(run.ready_at <= moment < run.ended_at for run in _runs(world)) for moment in ends)
+    most_down = len(_servers(world)) - min(serving, default=len(_servers(world)))
+    triers = {run.server for run in _runs(world) if run.value == world.notes["kiosk values"][-1]}
+    if (most_down, len(triers)) != (down, tried):
+        raise BrokenPromiseError("story", f"{most_down} kiosks were down together, and {triers} have tried the value")
 
 
 @registry.action(weight=0, state=("current",), warns=(0,))

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.anyio
 class Params(builders.ProcessParams, frozen=True):
     keys: tuple[str, ...] = ()
     settings: str | None = None
+    settings_turns: bool = False
 
 
 @pytest.fixture(autouse=True)
@@ -108,3 +109,11 @@ async def test_only_the_plan_that_introduces_replicas_warns_that_they_restart_to
     async with world.running() as (served, _):
         found = await plan_warnings(world, served, document({"settings": "till/", "reload": "SIGHUP"}, after))
         assert ["restart together" in one and "till-1" in one for one in found] == [True] * is_warned
+
+
+@pytest.mark.parametrize("has_turns", [False, True])
+async def test_a_plan_recommends_turns_to_replicas_that_lack_or_lose_them(has_turns):
+    world = people_world.World(document=document({"settings": "till/", "settings_turns": True}, 2))
+    async with world.running() as (served, _):
+        found = await plan_warnings(world, served, document({"settings": "till/", "settings_turns": has_turns}, 3))
+        assert ["`settings_turns: true`" in one for one in found] == [True] * (not has_turns)
