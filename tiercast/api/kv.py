@@ -370,6 +370,8 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[SchemaProblem, ...] = ()
     sites: site_values.Effect | msgspec.UnsetType = msgspec.UNSET
     """For a whole folder that has or had sections, what would change at the sites."""
+    warnings: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """For a whole folder, the keys that a role with `settings` cannot take, or gets in another form."""
 
 
 class ReadSchemas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -395,6 +397,8 @@ class FolderSchemas(msgspec.Struct, frozen=True, kw_only=True):
     schemas: tuple[FolderSchema, ...] = ()
     is_frozen: bool | msgspec.UnsetType = msgspec.UNSET
     """Set during a freeze of the whole system, which does not stop writes of keys."""
+    has_roles: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set if the `settings` of a role include any of the keys, so that a check can have warnings without a schema."""
 
 
 class ReadPast(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -7,9 +7,10 @@ import msgspec
 
 from coordinator.config.key_schemas import checking, excerpts
 from coordinator.mic.keyspace import folder_keys, key_access, owned_folders, schema_problems
-from coordinator.mic.keyspace.sites import edits, effects, sections
+from coordinator.mic.keyspace.sites import edits, effects, evaluation, sections
 from coordinator.mic.kv import guarded, operations, site_changes, site_history
 from coordinator.mic.request import context
+from coordinator.mic.settings import role_checks
 from coordinator.mic.settings.staged import surveys
 from coordinator.mic.state import keys
 from coordinator.store import commands
@@ -47,13 +48,19 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
             folders.append(new := await change.schema.prepare())
             stored = await folder_keys.read_checked(space.store, change.prefix) if change.is_needed(space.owned) else ()
             problems = await anyio.to_thread.run_sync(list, schema_problems.stored_secrets(new, stored))
+        roles = role_checks.Check(ctx, access, prefix, values, folders)
         if not problems and (request.sections or (prefix in space.owned.sections and not request.partial)):
-            return await _check_sites(ctx, caller, request, prefix, values, change.resulting(space.owned, prefix))
+            schema = change.resulting(space.owned, prefix)
+            checked, outcome = await _check_sites(ctx, caller, request, prefix, values, schema)
+            warnings = () if checked.problems else await roles.run(outcome)
+            return msgspec.structs.replace(checked, warnings=warnings or msgspec.UNSET)
         if folders and not problems:
             is_complete = not request.partial and not prefix.startswith(tuple(space.owned.sections))
             find = functools.partial(schema_problems.of_folder, folders, prefix, values, is_complete=is_complete)
             problems = await long_work.run(find)
-    return kv.Checked(problems=tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems))
+        warnings = () if request.partial else await roles.run()
+    found = tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems)
+    return kv.Checked(problems=found, warnings=warnings or msgspec.UNSET)
 
 
 async def _check_sites(
@@ -63,7 +70,7 @@ async def _check_sites(
     folder: bytes,
     values: dict[bytes, bytes],
     schema: owned_folders.Schema | None,
-) -> kv.Checked:
+) -> tuple[kv.Checked, evaluation.Outcome]:
     """Check the values that each site would have, because the base of a folder with sections may be incomplete."""
     if request.sections and (request.partial or site_changes.parse_folder(request.sections, folder) != folder):
         raise errors.UsageError("a check with `sections` must have all keys of the same folder")
@@ -82,7 +89,7 @@ async def _check_sites(
         authors = edits.find_overwritten(log, caller.name, outcome.before.sections, outcome.after.sections)
         return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effects.describe(outcome, authors))
 
-    return await long_work.run(describe)
+    return await long_work.run(describe), outcome
 
 
 async def list_schemas(
@@ -108,7 +115,11 @@ async def list_schemas(
             kv.FolderSchema(prefix=name, text=text.decode(), owned=owned, has_sections=has_sections, staged=staged)
         )
     access.charge(sum(len(one.text) for one in found) // operations.EVENT_BYTES)
-    return kv.FolderSchemas(schemas=tuple(found), is_frozen=surveys.is_system_frozen(ctx) or msgspec.UNSET)
+    return kv.FolderSchemas(
+        schemas=tuple(found),
+        is_frozen=surveys.is_system_frozen(ctx) or msgspec.UNSET,
+        has_roles=bool(role_checks.find_roles(ctx, key)) or msgspec.UNSET,
+    )
 
 
 def _excerpt(text: bytes, prefix: bytes) -> bytes:

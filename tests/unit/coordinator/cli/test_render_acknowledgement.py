@@ -1,10 +1,13 @@
 """What `kv render --acknowledge` reports after each step of its watch."""
 
+import random
+
 import pytest
 
 from coordinator.cli.commands.keys.render import acknowledgement, schedule, snapshot
+from coordinator.propagation.keys import reader_table
 from tests.support import terminal
-from tiercast.api import kv
+from tiercast.api import kv, readers
 from tiercast.settings import reports
 
 CHECK, RELOAD = schedule.Failure("the check exited with code 1"), schedule.Failure("the reload exited with code 1")
@@ -102,3 +105,33 @@ def test_the_folder_omits_locks_that_were_read_or_have_arrived_later():
 def test_the_option_needs_a_watch_and_a_folder_of_keys(tmp_path, options):
     done = terminal.Terminal(tmp_path).run("kv", "render", "t.j2", "out", "--acknowledge", *options)
     assert (done.exit, "--acknowledge" in done.stderr) == (64, True)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_renderer_counts_as_current_only_if_its_program_has_loaded_the_keys(seed):
+    """Writes, failed steps and disk errors come in any order, and the coordinator's rule evaluates each report."""
+    draw, answer, plan = random.Random(seed), acknowledgement.Acknowledgement(), schedule.Schedule(0.0)
+    stored, written, loaded, now = folder(1, port="0"), None, None, 0.0
+    for remaining in range(80, 0, -1):
+        now, is_calm = now + 20, remaining <= 5
+        fails = not is_calm and draw.random() < 0.4
+        if not is_calm and draw.random() < 0.3:
+            stored = folder(stored.revision + 1, port=draw.choice("012"))
+            plan.on_change(now)
+        elif (step := plan.next_step(now)) is schedule.Step.RELOAD:
+            loaded = loaded if fails else written
+            plan.on_reloaded(now, succeeded=not fails)
+            answer.on_reloaded(RELOAD if fails else None, succeeded=not fails)
+        elif step is schedule.Step.RENDER:
+            success = schedule.Outcome.UNCHANGED if written == stored.values else schedule.Outcome.REPLACED
+            outcome, failure = (
+                (schedule.Outcome.FAILED, draw.choice((CHECK, TEMPLATE, None))) if fails else (success, None)
+            )
+            written = written if fails else stored.values
+            plan.on_rendered(now, outcome)
+            answer.on_rendered(stored, outcome, failure, is_reload_pending=plan.is_reload_pending)
+        fields = {name: getattr(answer.status, name) for name in ("revision", "keys", "rejected", "callback_error")}
+        entry = reader_table.Entry(readers.Ack(prefix="/kv/web/", id="a", **fields), now, now + 1, now)
+        state = entry.state(reader_table.FolderSummary(stored.revision, stored.revision, 1), now)
+        assert state != readers.CURRENT or written == loaded == stored.values
+    assert state == readers.CURRENT

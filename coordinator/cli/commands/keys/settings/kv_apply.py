@@ -175,6 +175,10 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
     if prune or has_schema or plan.schemas.change:
         kv_changes.check_and_guard(console, plan, usage, stored)
+    else:
+        plan.notes += kv_checks.check_roles(
+            console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
+        )
     if any(one.losses is not None for one in plan.effects):  # unlike an older coordinator, it has found these too
         plan.notes = [note for note in plan.notes if settings_keys.DROPPED not in note]
     return plan

@@ -209,6 +209,12 @@ def describe_keys(keys: Sequence[bytes], text: str) -> list[str]:
     return [f"{text.format(wording.count(len(keys), 'key'))}: {list_keys(keys, wording.NAMES_LISTED)}"] if keys else []
 
 
+def apply_changes(stored: Stored, changes: Sequence[Change]) -> dict[bytes, bytes | None]:
+    """Return the keys that programs would get as settings, with None for those that are being deleted."""
+    kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
+    return {key: stored.items[key].data for key in kept} | {change.key: change.new for change in changes}
+
+
 def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, stored: Stored) -> None:
     """Check the folder that would result from a plan, and guard the keys on which that result depends. In an owned
     folder, these are all of its keys. `stored` must have been read before the plan's schemas.
@@ -222,11 +228,12 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
                 raise
             name = format_key(owner.prefix.encode())
             plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
-    kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
-    result = {key: stored.items[key].data for key in kept} | {change.key: change.new for change in plan.changes}
+    result = apply_changes(stored, plan.changes)
+    effects, warnings = kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+    plan.notes += warnings
     plan.effects = [
         msgspec.structs.replace(one, losses=one.losses and tuple(itertools.filterfalse(plan.is_intended, one.losses)))
-        for one in kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+        for one in effects
     ]
     plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect))
     if usage.guarded_keys and plan.schemas.is_supported:

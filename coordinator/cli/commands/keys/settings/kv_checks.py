@@ -47,13 +47,15 @@ def check_folder(
     prefix: str,
     values: Mapping[bytes, bytes | None],
     sections: NewSections | None = None,
-) -> list[site_values.Effect]:
+) -> tuple[list[site_values.Effect], list[str]]:
     """Raise `SchemaError` unless a prefix may have exactly these keys, of which those with None are being deleted. This
-    includes rules such as `required`. Return what would change at the sites of each folder with sections.
+    includes rules such as `required`. Return what would change at the sites of each folder with sections, and
+    the warnings about roles.
     """
     start, problems = prefix.encode(), list[kv.SchemaProblem]()
     changed = schemas.change.prefix.encode() if schemas.change else b""
     by_site, effects = sections.change.prefix.encode() if sections else b"", list[site_values.Effect]()
+    warnings: list[str] = []
     prefixes = [*map(str.encode, usage.schema_prefixes), *filter(None, (changed, by_site))]
     folders = {max(one, start) for one in prefixes if one.startswith(start[: len(one)])}
     for folder in sorted(one for one in folders if one.endswith(b"/")):
@@ -64,11 +66,28 @@ def check_folder(
             change |= {"sections": sections.change} if sections and folder == by_site else {}
             checked = _request(console, folder, dict(sorted(inside.items())), partial=False, **change)
             problems += checked.problems
+            warnings += (f"warning: {one}" for one in checked.warnings or ())
             effects += [checked.sites] if checked.sites else []
     _check_selectors(effects, sections.places if sections else {})
     _raise_for(problems, _advise_on_passwords(console, problems))
     _check_tags(console, schemas, prefix, {key: data for key, data in values.items() if data is not None})
-    return effects
+    warnings += [] if start in folders else check_roles(console, schemas, prefix, values)
+    return effects, list(dict.fromkeys(warnings))
+
+
+def check_roles(
+    console: session.Session, schemas: kv_schemas.Schemas, prefix: str, values: Mapping[bytes, bytes | None]
+) -> list[str]:
+    """Return the warnings about the roles that would get these keys, for a folder that has no schema to check."""
+    if not (schemas.has_roles and prefix.endswith("/")):
+        return []
+    kept = {key: data for key, data in values.items() if data is not None}
+    try:
+        return [f"warning: {one}" for one in _request(console, prefix.encode(), kept, partial=False).warnings or ()]
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.TooLargeError.code:
+            raise
+        return [f"warning: it is not known whether the roles with these `settings` can take the keys: {error.message}"]
 
 
 def _advise_on_passwords(console: session.Session, problems: Sequence[kv.SchemaProblem]) -> str:

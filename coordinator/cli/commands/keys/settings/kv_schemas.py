@@ -26,6 +26,8 @@ class Schemas:
     """Whether the system knows owned folders. An older one does not show its schemas."""
     is_frozen: bool = False
     """Whether the whole system is frozen."""
+    has_roles: bool = False
+    """Whether a role takes any of the keys as its settings."""
 
     def find_owner(self, key: str) -> kv.FolderSchema | None:
         """Return the owned folder that contains an absolute key or prefix."""
@@ -82,4 +84,4 @@ def read(console: session.Session, key: str) -> Schemas:
             raise
         return Schemas(is_supported=False)
     found = answer.as_(kv.FolderSchemas)
-    return Schemas(found.schemas, is_frozen=bool(found.is_frozen))
+    return Schemas(found.schemas, is_frozen=bool(found.is_frozen), has_roles=bool(found.has_roles))
