@@ -58,5 +58,5 @@ PROBLEMS = {
     "disk": "[disk warnings](metrics.md#disk-warnings)",
     "outbox": "[outboxes](../how-to/outbox.md)",
     "token": "[renewal](../how-to/run-a-cluster.md#renew-tokens)",
-    "store": "[limits](kv.md#limits)",
+    "store": "[limits](kv.md#limits), [diverged members](../how-to/run-a-cluster.md#repair-a-diverged-member)",
 }

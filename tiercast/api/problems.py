@@ -64,9 +64,9 @@ has the YAML to merge into the document.
 RECEIVER = "receiver"
 """Warning: The last notification to a receiver was not delivered."""
 STORE = "store"
-"""Critical: The store needs recovery or reports an alarm.
-Warning: A member lags or has a slow disk, secrets are lost, the keys use 90% of their quota, etcd uses 80% of its own,
-or an account, a token, a site, a port or the space for servers' keys is close to a limit.
+"""Critical: The store needs recovery or reports an alarm, or its members' contents differ.
+Warning: A member lags, has not joined or has a slow disk, secrets are lost, the keys use 90% of their quota, etcd uses
+80% of its own, or an account, a token, a site, a port or the space for servers' keys is close to a limit.
 """
 
 
