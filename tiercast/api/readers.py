@@ -121,6 +121,8 @@ class ListReaders(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
     prefix: str = ""
     wait_s: float = 0.0
+    site: str = ""
+    """List only the programs at this site."""
 
 
 class Reader(msgspec.Struct, frozen=True, kw_only=True):

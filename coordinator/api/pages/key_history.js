@@ -6,10 +6,11 @@ import { h } from "./dom.js";
 import { KV, keyAddress, shortName } from "./key_store.js";
 import { valueDifference, visible } from "./key_values.js";
 import { table } from "./table.js";
-import { time } from "./words.js";
+import { listing, time } from "./words.js";
 
 const RECENT = 50;
 const ACTIONS = { put: "Set", delete: "Deleted", expire: "Expired", gap: "Changes may be missing here", schema: "Changed the schema", sections: "Changed the values by site" };
+const action = ({ type, sections }) => (sections?.length ? `Changed ${visible(listing(sections.map((one) => one.selector)))}` : ACTIONS[type] ?? type);
 const turnOn = () => withCode("To keep a history, give the folder a schema with `tiercast kv apply --schema`, or run `tiercast kv configure PREFIX --history`.");
 
 // Resolves to null if the coordinator is too old to keep a history.
@@ -58,7 +59,7 @@ export function recentChanges(prefix) {
       const text = encoding ? textKey(key) : key;
       return text === null ? `${key} (base64)` : h("a", { href: keyAddress(text) }, visible(shortName(text)));
     };
-    return [table("Recent changes", ["Key", "Change", "Account", "Time"], history.entries.map((entry) => [name(entry), ACTIONS[entry.type] ?? entry.type, entry.account, time(entry.time)]),
+    return [table("Recent changes", ["Key", "Change", "Account", "Time"], history.entries.map((entry) => [name(entry), action(entry), entry.account, time(entry.time)]),
       history.recorded ? empty("No changes are recorded") : empty("These keys have no history", turnOn())),
     history.next && h("p", { class: "quiet" }, "Older changes are listed on the page of each key.")];
   }));

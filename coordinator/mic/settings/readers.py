@@ -121,17 +121,16 @@ async def list_readers(
     left_out = {
         site for folder, own in invalid.items() if prefix.startswith(folder) for one in own for site in one.sites
     }
-    survey = server_readers.Survey(
-        ctx, prefix, revision, ctx.state.document.sites.keys() - left_out if left_out else None
-    )
+    wanted = {names.SiteName(request.site)} if request.site else ctx.state.document.sites.keys()
+    survey = server_readers.Survey(ctx, prefix, revision, wanted - left_out if left_out or request.site else None)
     access.charge(len(survey.servers))
-    unserved = await _list_at_invalid_sites(ctx, access, prefix, revision, left_out)
+    unserved = await _list_at_invalid_sites(ctx, access, prefix, revision, left_out.intersection(wanted))
     folders: dict[str, reader_table.FolderSummary] = {}
     await survey.run(deadline, server_readers.LAST_ROUND_S if request.wait_s else server_readers.ROUND_S)
-    found = await _wait_for_clients(ctx, access, prefix, folders, deadline)
+    found = await _wait_for_clients(ctx, access, prefix, folders, deadline, request.site)
     if survey.forget_old_responses():  # a program may have failed while others were awaited
         await survey.run(0.0)
-        found = await _wait_for_clients(ctx, access, prefix, folders, 0.0)
+        found = await _wait_for_clients(ctx, access, prefix, folders, 0.0, request.site)
     now = ctx.clock.monotonic()
     counts = collections.Counter([one.state for one in found] + [one.state for one in unserved]) + survey.counts()
     everybody = itertools.chain((one.describe(now) for one in found), survey.programs(), unserved)
@@ -177,6 +176,7 @@ async def _wait_for_clients(
     prefix: str,
     folders: dict[str, reader_table.FolderSummary],
     deadline: float,
+    site: str,
 ) -> list[reader_table.Found]:
     """Return the coordinator's own clients, once none is waiting. Their folders are read once, into `folders`."""
     reports, states = ctx.component(Reports), dict[str, str]()
@@ -199,6 +199,7 @@ async def _wait_for_clients(
             if one.state != readers.SILENT and site_readers.misses_own_values(ctx, one.entry.ack)
             else one
             for one in reports.table.find(folders, now)
+            if site in {"", one.entry.ack.site}
         ]
         waiting = {one.key: one.entry for one in found if one.state == readers.WAITING}
         reports.table.expect(waiting.values(), now)

@@ -83,6 +83,10 @@ def test_the_guide_leads_to_a_new_branch_whose_values_survive_a_recovery(store):
         follow(world, BLOCKS[-2:])
         conditions.until(lambda: tax(world) == "21" and not problems(), "the branch gets its values")
 
+        fixed = world.run("kv", "put", "till/tax", "4", "--site", "b004", "--wait", "-o", "json")
+        assert (fixed.code, json.loads(fixed.out)["readers"]["servers"], tax(world)) == (0, 1, "4"), fixed
+        assert (world.run("kv", "del", "till/tax", "--site", "b004", "--wait").code, tax(world)) == (0, "21")
+
         snapshot = str(world.root / "snapshot")
         assert not world.run("store", "snapshot", "-o", snapshot, *head_office).code
         (world.root / "sites.yaml").write_text((world.root / "sites.yaml").read_text().replace("21", "22"))

@@ -63,11 +63,6 @@ _WAIT_HELP = (
 )
 
 
-def local_wait_options(command: Callable[..., int]) -> Callable[..., int]:
-    """Add the `wait_options` to a command that can wait only with `--local`."""
-    return wait_options(command, "With --local, wait until the coordinator has committed the write.")
-
-
 def wait_options(command: Callable[..., int], text: str = _WAIT_HELP) -> Callable[..., int]:
     """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
     `wait_s`, or None without `--wait`.

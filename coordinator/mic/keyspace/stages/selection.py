@@ -8,6 +8,7 @@ Invariants:
 """
 
 import collections
+import functools
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -40,13 +41,16 @@ def overrides(content: evaluation.Content, name: names.SiteName, site: sections.
 def find_differences(sites: sections.Sites, before: evaluation.Content, after: evaluation.Content) -> Differences:
     known: dict[tuple[tuple[str, ...], ...], frozenset[Difference]] = {}
     found: dict[str, frozenset[Difference]] = {}
+    distinct: dict[frozenset[Difference], frozenset[Difference]] = {}
+    share = functools.cache(Difference)  # without sharing, each site would have a copy of its labels' changes
     for name, site in sites.items():
         selectors = before.sections.matching(name, site), after.sections.matching(name, site)
         if selectors not in known:
             own = overrides(after, name, site)
             old, new = overrides(before, name, site).over(before.base), own.over(after.base)
             changed = {key for key, _ in old.items() ^ new.items()}
-            known[selectors] = frozenset(Difference(key, new.get(key), own.source(key)) for key in changed)
+            differences = frozenset(share(key, new.get(key), own.source(key)) for key in changed)
+            known[selectors] = distinct.setdefault(differences, differences)
         if known[selectors]:
             found[name] = known[selectors]
     return found

@@ -71,6 +71,13 @@ async def test_a_value_can_be_the_first_section_of_a_folder_and_can_correct_an_i
     assert [(await world.at(site))["tax"] for site in ("b1", "b2")] == ["2", "1"]
 
 
+async def test_a_wait_fails_if_its_own_site_stays_invalid(world):
+    await relabel(world, b6="es")
+    done = await kv(world, "put till/tills 3 --site b6 --wait")
+    assert (done.exit, "invalid at site b6" in done.out) == (5, True), done
+    assert (await kv(world, "put till/tills 3 --site b1 --wait")).exit == 0
+
+
 async def test_a_wrong_command_changes_nothing(world):
     revision = world.served.ctx.kv.owned.sections_of(b"/kv/till/").revision
     for line, cause in (

@@ -24,6 +24,8 @@ PAUSE_FIRST_S, PAUSE_LIMIT_S = 0.25, 4.0  # between the requests for a state tha
 class Wait(NamedTuple):
     timeout_s: float
     min_programs: int = 0
+    site: str = ""
+    """Wait only for the programs at this site."""
 
 
 @click.command("readers", epilog=options.examples("tiercast kv readers shop/"))
@@ -79,6 +81,8 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
     if state.rejected or state.callback_failed:
         console.message(f"hint: {_advise(console, folder, state, written)}")
         return exits.Exit.FAILED
+    if any(wait.site in one.sites for groups in state.invalid_sites.values() for one in groups):
+        return exits.Exit.FAILED
     if _is_incomplete(state) or state.overflow or (delivery is not None and delivery.waiting):
         return exits.Exit.TIMED_OUT
     if state.current < wait.min_programs:
@@ -116,10 +120,14 @@ def _poll(
     while True:
         left_s = max(0.0, deadline.at - now())
         client = time_limits.LimitedClient(unlimited, now, deadline.at + ASKING_S)
-        ask = key_requests.get("readers", {"prefix": folder, "wait": f"{round(min(poll_s, left_s), 1):g}s"})
+        query = {"prefix": folder, "wait": f"{round(min(poll_s, left_s), 1):g}s"}
+        ask = key_requests.get("readers", query | ({"site": wait.site} if wait.site else {}))
         try:
             answer = client.call(msgspec.structs.replace(ask, timeout_s=poll_s + polling.SLACK_S))
         except errors.TiercastError as error:
+            if wait.site and api_client.code_of(error) == errors.UsageError.code:
+                console.message("warning: this older system can only wait for the programs of all sites")
+                return _poll(console, folder, wait._replace(site=""), written, deadline)
             if exits.of_code(api_client.code_of(error)) not in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}:
                 raise
             if now() + kv_requests.AGAIN_S >= deadline.at:

@@ -50,7 +50,7 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
     fields = msgspec.to_builtins(msgspec.structs.replace(done, responses=(response,))) | {"sites": plan.effects}
     if wait_s is not None:
         fields["revision"] = None if plan.is_empty else done.revision
-        return kv_readers.await_programs(console, plan.prefix, kv_readers.Wait(wait_s), form, fields)
+        return kv_readers.await_programs(console, plan.prefix, kv_readers.Wait(wait_s, site=site), form, fields)
     text = str(deleted) if data is None else f"revision {done.revision}"
     console.say(printing.format_structured(form, msgspec.json.encode(fields)) or text)
     return exits.Exit.OK
