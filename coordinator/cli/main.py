@@ -44,7 +44,7 @@ class CommandHelpEntry(msgspec.Struct, frozen=True):
 _COMMANDS = "coordinator.cli.commands"
 COMMANDS: dict[str, CommandHelpEntry] = {
     "dev": CommandHelpEntry("keys", "coordinator.runtime.dev.command:dev", "Run a server for development and tests"),
-    "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
+    "kv": CommandHelpEntry("keys", f"{_COMMANDS}.keys.kv:kv", "Apply settings, and read, write, watch and lock keys"),
     "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
     "python": CommandHelpEntry("keys", f"{_COMMANDS}.python:python", "Run a Python program that uses the client"),
     "status": CommandHelpEntry(
@@ -325,8 +325,8 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     help="Print the version and exit.",
 )
 def root() -> None:
-    """Coordinate programs with keys, watches and locks, and apply one configuration document to every site, server
-    and program.
+    """Coordinate programs with settings, keys, watches and locks, and apply one configuration document to every site,
+    server and program.
 
     Run `tiercast COMMAND --help` for the options of a command.
     """

@@ -1,4 +1,4 @@
-"""The README's session with the files of examples/till prints what the README shows."""
+"""The README's sessions with a document and with the files of examples/till print what the README shows."""
 
 import json
 import os
@@ -10,7 +10,6 @@ import sys
 import pytest
 
 from tests.tidy import tree
-from tiercast import testing
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
 
@@ -26,12 +25,13 @@ def environment():
 
 @pytest.mark.timeout(300)
 def test_the_commands_work_in_the_order_of_the_readme():
-    (session,) = re.findall(r"^```console\n(.*?)^```", (tree.ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+    readme = (tree.ROOT / "README.md").read_text()
+    assert f"```yaml\n{(tree.ROOT / 'examples' / 'hello' / 'system.yaml').read_text()}```" in readme
+    session = "".join(re.findall(r"^```console\n(.*?)^```", readme, re.MULTILINE | re.DOTALL))
     commands = [line.removeprefix("$ ") for line in session.splitlines() if line.startswith("$ ")]
     shown = [mask(line) for line in session.splitlines() if not line.startswith("$ ")]
-    with testing.server():
-        argv = ["bash", "-c", "\n".join(["exec 2>&1", *commands])]
-        output = subprocess.check_output(argv, cwd=tree.ROOT, env=environment(), stdin=subprocess.DEVNULL, text=True)
+    argv = ["tiercast", "dev", "--no-discovery", "--", "bash", "-c", "\n".join(["exec 2>&1", *commands])]
+    output = subprocess.check_output(argv, cwd=tree.ROOT, env=environment(), stdin=subprocess.DEVNULL, text=True)
     assert [line for line in mask(output).splitlines() if line in shown] == shown, output
 
 

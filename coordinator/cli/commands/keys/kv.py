@@ -54,7 +54,7 @@ _OTHER_COMMANDS = {
 
 @click.group(cls=command_group.Group, commands=command_group.LazyCommands(_OTHER_COMMANDS))
 def kv() -> None:
-    """Read, write, watch and lock keys in the coordinator's key-value store.
+    """Apply settings, and read, write, watch and lock keys in the coordinator's key-value store.
 
     Reads and writes at the coordinator are linearizable, so a read always sees every write that finished before it.
     """
