@@ -1,8 +1,10 @@
 """A change of the kiosks' settings is staged. A wrong value never passes its first stage, and a good one never goes
-back without a fault at one of its sites.
+back, although a kiosk crashes once, or the pilot's kiosks are scaled or renamed.
 """
 
+import concurrent.futures
 import json
+import re
 import time
 
 from tests.drill import chain as chains
@@ -10,11 +12,33 @@ from tests.drill import changes, faults, kiosks
 from tests.drill.steps import step
 
 
+def _crash(chain, name):
+    (chain.root / f"kiosk-{chain.branches[name].servers[0]}.crash").touch()
+
+
+def _scale(chain, name):
+    if changes.set_role(chain, name, "stand", kiosks.role(chain, "1", "stand")):
+        changes.set_role(chain, name, "stand", None)
+
+
+def _rename(chain, name):
+    with changes.requested(chain) as result:
+        changes.plain(chain)
+        roles = chain.branches[name].more_roles
+        roles["booth"] = roles.pop("kiosk")
+        result(chain.apply("--now", wait="10s"))
+
+
+DISTURBANCES = {"crash": _crash, "scale": _scale, "rename": _rename}
+"""What can happen at the pilot while its kiosks run with the staged value."""
+
+
 def _choices(chain):
     is_calm = all(map(chain.is_calm, chain.branches)) and time.monotonic() >= chain.notes.get("frozen", 0)
     if not is_calm or len(chain.branches) < 2 or "--stages" not in chain.run("kv", "apply", "--help").stdout:
         return []
-    return [(value, fault) for value in ("good", "exits", "exits-late") for fault in ("none", "cut")]
+    usual = [(value, fault) for value in ("good", "exits", "exits-late") for fault in ("none", "cut")]
+    return usual + [("good", fault) for fault in DISTURBANCES] + [("exits-later", "none"), ("exits-later", "rename")]
 
 
 def _apply(chain, mode, *options):
@@ -31,7 +55,7 @@ def _all_confirm(chain, servers):
 
 @step(_choices)
 def stage_kiosk_settings(chain, value, fault):
-    """With a fault, the last branch is offline throughout, which must neither fail the change nor show it the value."""
+    """With `cut`, the last branch is offline throughout, which must neither fail the change nor show it the value."""
     pilot, *_, last = names = list(chain.branches)
     servers, good = [one for name in names for one in chain.branches[name].servers], f"good-{time.monotonic_ns()}"
     if any("kiosk" in branch.more_roles for branch in chain.branches.values()) or _apply(chain, good).returncode:
@@ -43,8 +67,14 @@ def stage_kiosk_settings(chain, value, fault):
         if fault == "cut":
             faults.line(chain, last, "cut")
         mode = f"good-{time.monotonic_ns()}" if value == "good" else value
-        done = _apply(chain, mode, "--stages", f"site:{pilot},rest", "--stage-time", "2s")
-        is_stopped = done.returncode == changes.FAILED and f"stage 1 of 2: rejected by {pilot}-" in done.stdout
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            command = pool.submit(_apply, chain, mode, "--stages", f"site:{pilot},rest", "--stage-time", "2s")
+            if fault in DISTURBANCES:
+                kiosks.expect_serving(chain, chain.branches[pilot].servers, mode, "1", "the start of a stage")
+                DISTURBANCES[fault](chain, pilot)
+        done = command.result()
+        blame = re.search(rf"stage 1 of 2: (rejected by {pilot}-|{pilot}-.* failed twice)", done.stdout)
+        is_stopped = done.returncode == changes.FAILED and blame is not None
         if not (done.returncode == 0 if value == "good" else is_stopped):
             chain.record.violations.append(f"keys: the staged value {value} has ended with {done.stdout}{done.stderr}")
         if fault == "cut":
@@ -52,4 +82,4 @@ def stage_kiosk_settings(chain, value, fault):
         kiosks.expect_serving(chain, servers, mode if value == "good" else good, "1", "a staged change")
         _apply(chain, mode if value == "good" else good)  # as a revert in git, which closes the problem
     for name in placed:
-        changes.set_role(chain, name, "kiosk", None)
+        changes.set_role(chain, name, "booth" if "booth" in chain.branches[name].more_roles else "kiosk", None)

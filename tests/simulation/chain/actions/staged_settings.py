@@ -1,7 +1,7 @@
 """A staged change of settings runs while the other steps happen, and no command follows it.
 
-A wrong value is used only in the first stage, every change ends, and a good one goes back only after a fault or another
-write. Every connected program then has the folder's values.
+A wrong or crashing value is used only in the first stage, every change ends, and a good one goes back only after a
+fault or another write. Every connected program then has the folder's values.
 """
 
 import contextlib
@@ -18,6 +18,7 @@ from tests.simulation.linux.kernel import KERNEL
 
 FOLDER, STAGES = "flags/staged/", ("--stages", "1,rest", "--stage-time", "10s")
 START_S, END_S = 20.0, 800.0  # the latter covers a timeout before a stage, and one during it
+CRASHING, CRASH_S = 10**12, 3.0  # from this price on, a program accepts its settings, and crashes after this time
 
 
 @dataclasses.dataclass
@@ -52,10 +53,18 @@ def _words(folder, text, *options):
 
 @registry.action(weight=2, needs=lambda draw: draw.chain.keys, server=registry.server)
 def start_staged_program(world, server):
-    """The program runs until its machine loses power, or until the end."""
+    """The program runs until its machine loses power, or until the end. After a crash, it is started again."""
     host, notes = world.servers[server], _notes(world)
     if not host.machine.is_on or (not notes.programs and world.tiercast(*_words(FOLDER, "price: 1")).status):
         return
+    if not notes.programs:
+        world.at_end(lambda: _finish(world))
+    program = _start_program(world, server)
+    KERNEL.run(START_S, lambda: program.price is not None or not program.process.is_alive)
+
+
+def _start_program(world, server):
+    host, notes = world.servers[server], _notes(world)
     program = Program(server, kernel.Process(host.machine, "till"))
 
     @dataclasses.dataclass
@@ -69,6 +78,14 @@ def start_staged_program(world, server):
 
     def adopt(till):
         program.price = till.price
+        if till.price >= CRASHING:
+            notes.rejections.setdefault(till.price, set()).add(server)
+            KERNEL.after(CRASH_S, crash, process=program.process)
+
+    def crash():
+        if program.price >= CRASHING:
+            KERNEL.end(program.process, -signal.SIGSEGV)
+            _start_program(world, server)
 
     def run():
         with contextlib.suppress(tiercast.TiercastError):
@@ -77,18 +94,20 @@ def start_staged_program(world, server):
 
     program.process.streams = standard_library.Streams()
     KERNEL.start(program.process, run)
-    KERNEL.run(START_S, lambda: program.price is not None or not program.process.is_alive)
     notes.programs.append(program)
-    if len(notes.programs) == 1:
-        world.at_end(lambda: _finish(world))
+    return program
 
 
 def _price(value):
-    return (2 + int(100 * KERNEL.now)) * (1 if value == "good" else -1)
+    price = 2 + int(100 * KERNEL.now)
+    return {"good": price, "wrong": -price, "crashing": CRASHING + price}[value]
 
 
 @registry.action(
-    weight=4, when=_has_programs, often=registry.together_with("start_staged_program"), value=("good", "wrong")
+    weight=4,
+    when=_has_programs,
+    often=registry.together_with("start_staged_program"),
+    value=("good", "wrong", "crashing"),
 )
 def stage_settings(world, value):
     """The command is killed as soon as the change has started."""
@@ -151,7 +170,11 @@ def expect_staged_end(world, state, prices):
     world.wait(3.0)
     found = {one.price for one in _notes(world).programs if one.process.is_alive}
     found.add(int(world.tiercast("kv", "get", f"{FOLDER}price", must=True).output))
-    if (change := _open_change(world))["state"] != state or len(found) != prices or min(found) < 0:
+    if (
+        (change := _open_change(world))["state"] != state
+        or len(found) != prices
+        or not all(0 < one < CRASHING for one in found)
+    ):
         raise BrokenPromiseError("story", f"the prices are {found} after the change {change}")
 
 
