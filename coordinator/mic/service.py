@@ -186,7 +186,7 @@ class Mic:
         self._drained = anyio.Event()
         self._reception = authentication.Authenticator(ctx)
         self._external = ctx.store if isinstance(ctx.store, port.External) else None
-        self.write_keys: Callable[[names.SiteName, key_messages.Write], Awaitable[key_messages.Written]] | None = None
+        self.write_keys: Callable[[key_messages.Write, str], Awaitable[key_messages.Written]] | None = None
         """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this coordinator stepped down."""
@@ -343,9 +343,8 @@ class Mic:
         if self.write_keys is None:
             return errors.RefusedError.code, b""
         server = self.ctx.convergence.targets.get(relay.peer)
-        site = names.SiteName("") if server is None else server.site
         try:
-            written = await self.write_keys(site, operations.KV_WRITE.decode_request(data))
+            written = await self.write_keys(operations.KV_WRITE.decode_request(data), server.site if server else "")
         except errors.TiercastError as error:
             return operations.failure(error)
         except Exception as error:  # noqa: BLE001 one bad request must not end MIC

@@ -170,14 +170,14 @@ class UnsentResponseParts:
 
 
 async def execute_write(
-    served: mic_service.Mic, remainders: UnsentResponseParts, site: names.SiteName, write: messages.Write
+    served: mic_service.Mic, remainders: UnsentResponseParts, write: messages.Write, site: str = ""
 ) -> messages.Written:
-    """On the coordinator, authorize and perform a write that a site relay has forwarded."""
+    """On the coordinator, authorize and perform a write that the relay of a site has forwarded."""
     if write.rest:
         return remainders.next_part(write.rest)
     try:
         with anyio.move_on_after(write.within_s):
-            return remainders.first_part(await _perform(served, site, write))
+            return remainders.first_part(await _perform(served, names.SiteName(site), write))
         status, message = refusals.status_and_message(errors.TimedOutError("the client's deadline has passed"))
     except errors.TiercastError as error:
         status, message = refusals.status_and_message(error)

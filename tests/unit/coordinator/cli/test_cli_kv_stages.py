@@ -402,7 +402,7 @@ async def test_compare_and_swap_works_at_the_pilots_etcd_port_after_going_back(w
         put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=condition.key, value=b"usb1"))
         request = rpc_pb2.TxnRequest(compare=[condition], success=[put]).SerializeToString()
         write, parts = messages.Write("Txn", request, world.token.text, ""), forwarded_writes.UnsentResponseParts()
-        written = await forwarded_writes.execute_write(world.served, parts, site, write)
+        written = await forwarded_writes.execute_write(world.served, parts, write, site)
         return written.status or rpc_pb2.TxnResponse.FromString(written.response).succeeded
 
     await world.put("till/printer/port", "usb0")
