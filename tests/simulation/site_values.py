@@ -79,7 +79,7 @@ class World(published_keys.World):
 
     def _content(self, entries, items):
         base = sections.Base(FOLDER, (one for one in entries.values() if one and one.key.startswith(FOLDER)))
-        return evaluation.Content(base, sections.parse(FOLDER, items, sections.NONE), CHECKERS)
+        return evaluation.FolderState(base, sections.parse(FOLDER, items, sections.NONE), CHECKERS)
 
     def _value(self):
         return str(self.random.randrange(3))

@@ -56,11 +56,11 @@ async def checkers(
     return written if schema is None else [*written, await schema.prepare()]
 
 
-async def read_content(space: transactions.Keyspace, folder: bytes) -> tuple[evaluation.Content, site_table.Table]:
+async def read_content(space: transactions.Keyspace, folder: bytes) -> tuple[evaluation.FolderState, site_table.Table]:
     """Return what is stored in a folder. Its parts belong together only while the folder is held."""
     entries = map(folder_keys.to_entry, await folder_keys.read_checked(space.store, folder))
     own = await checkers(space.schemas, folder, space.owned.schemas.get(folder))
-    content = evaluation.Content(sections.Base(folder, entries), space.owned.sections_of(folder), own)
+    content = evaluation.FolderState(sections.Base(folder, entries), space.owned.sections_of(folder), own)
     return content, space.owned.table_of(folder)
 
 
@@ -86,7 +86,7 @@ async def evaluate_write(
         require_new_coordinators(ctx, ctx.state.expanded)
     before, table = await read_content(ctx.kv, folder)
     base = sections.Base(folder, folder_keys.after(folder, before.base.entries.values(), operations))
-    after = evaluation.Content(base, own, await checkers(ctx.kv.schemas, folder, schema))
+    after = evaluation.FolderState(base, own, await checkers(ctx.kv.schemas, folder, schema))
     evaluate = functools.partial(evaluation.evaluate, is_return=is_return)
     return await long_work.run(evaluate, audience(ctx, folder), table, before, after)
 

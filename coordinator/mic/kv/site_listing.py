@@ -81,7 +81,7 @@ def _unknown_site_error(ctx: context.RequestContext, folder: bytes, site: str) -
     return errors.NotFoundError(f"there is no site {site[:80]!r}", hint=hint)
 
 
-def _sources(content: evaluation.Content, table: site_table.Table, row: site_table.Row) -> sections.Overrides:
+def _sources(content: evaluation.FolderState, table: site_table.Table, row: site_table.Row) -> sections.Overrides:
     """Return the overrides of a row, with the selector of each one that its sections still give."""
     own = resolution.overrides_of(table, row)
     merged = content.sections.merge(filter(content.sections.by_selector.__contains__, row.selectors), content.base)
@@ -93,7 +93,7 @@ def _sources(content: evaluation.Content, table: site_table.Table, row: site_tab
 
 
 def list_values(
-    content: evaluation.Content, table: site_table.Table, row: site_table.Row
+    content: evaluation.FolderState, table: site_table.Table, row: site_table.Row
 ) -> Iterator[site_values.Value]:
     base, cells, own = content.base, table.cells_of(row), _sources(content, table, row)
     for name in sorted({*base.entries, *own.values}) if row.state is not site_table.State.WITHHELD else ():
@@ -107,7 +107,7 @@ def list_values(
         yield site_values.Value(**msgspec.structs.asdict(item) | {"key": key, "section": section})
 
 
-def _differences(content: evaluation.Content, table: site_table.Table) -> Iterator[site_values.Difference]:
+def _differences(content: evaluation.FolderState, table: site_table.Table) -> Iterator[site_values.Difference]:
     by_row = collections.defaultdict(list)
     found: dict[tuple[bytes, bytes | None, str], list[names.SiteName]] = collections.defaultdict(list)
     for site, row in table.rows.items():

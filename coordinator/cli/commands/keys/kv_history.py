@@ -141,7 +141,7 @@ def _revert_key(
     plan = kv_changes.Plan(key_names.absolute(key), schemas)
     if review.dry_run:
         stored = kv_changes.read_keys(console, key, prefix=False).items.get(key_requests.key_bytes(target))
-        plan.changes += [] if is_same else [kv_changes.Change(key_requests.key_bytes(target), stored, target.data)]
+        plan.changes += [] if is_same else [kv_changes.KeyChange(key_requests.key_bytes(target), stored, target.data)]
         return kv_changes.review_and_write(console, plan, lambda: plan, review)
     kv_changes.check_wait(console, plan, review)
     lease = newest.lease if target.lease and found.mod_revision else 0

@@ -23,11 +23,11 @@ from coordinator.propagation.keys import site_table
 from tiercast import errors
 from tiercast.common import limits
 
-_Base = sections.Base  # within `Content`, a field hides the module
+_Base = sections.Base  # within `FolderState`, a field hides the module
 _Sections = sections.Sections
 
 
-class Content(NamedTuple):
+class FolderState(NamedTuple):
     """Everything in a folder from which the values of its sites follow."""
 
     base: _Base
@@ -51,8 +51,8 @@ class Outcome:
     audience: sections.Audience
     table: site_table.Table
     """The stored table."""
-    before: Content
-    after: Content
+    before: FolderState
+    after: FolderState
     groups: list[Group] = dataclasses.field(default_factory=list)
     """The sites whose rows may change, which include all invalid sites."""
     rejections: dict[checking.Problem, list[names.SiteName]] = dataclasses.field(default_factory=dict)
@@ -81,7 +81,12 @@ class Outcome:
 
 
 def evaluate(
-    audience: sections.Audience, table: site_table.Table, before: Content, after: Content, *, is_return: bool = False
+    audience: sections.Audience,
+    table: site_table.Table,
+    before: FolderState,
+    after: FolderState,
+    *,
+    is_return: bool = False,
 ) -> Outcome:
     """Call it in a thread. If only the document may have changed, `after` must be `before`, and nothing is rejected.
     Raises `TooLargeError` if a write would need too much work.

@@ -23,7 +23,7 @@ _Folder = dict[str, Any]
 """Has the bytes of each key, and another such mapping for each subfolder."""
 
 
-def find(content: evaluation.Content, sites: sections.Sites) -> tuple[site_values.Loss, ...]:
+def find(content: evaluation.FolderState, sites: sections.Sites) -> tuple[site_values.Loss, ...]:
     """Call it in a thread."""
     own, base = content.sections, content.base
     if not own:
@@ -42,7 +42,9 @@ def find(content: evaluation.Content, sites: sections.Sites) -> tuple[site_value
     )
 
 
-def _steps(content: evaluation.Content, sites: sections.Sites) -> Mapping[_Path, Mapping[str, list[names.SiteName]]]:
+def _steps(
+    content: evaluation.FolderState, sites: sections.Sites
+) -> Mapping[_Path, Mapping[str, list[names.SiteName]]]:
     """Return the sites of each section that changes a mapping, by the selectors that precede the section."""
     own = content.sections
     inherited = itertools.chain(
@@ -94,7 +96,7 @@ def _nest_section(section: site_values.Section) -> _Folder:
 
 
 class _Comparison:
-    def __init__(self, content: evaluation.Content) -> None:
+    def __init__(self, content: evaluation.FolderState) -> None:
         self._shape = content.checkers[-1].shape  # of the folder's own schema
         self._decoded: dict[tuple[_Path, bytes], object] = {}
 

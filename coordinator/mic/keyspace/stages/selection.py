@@ -34,11 +34,13 @@ Differences = Mapping[str, frozenset[Difference]]
 """The changes at each site that has any."""
 
 
-def overrides(content: evaluation.Content, name: names.SiteName, site: sections.Site) -> sections.Overrides:
+def overrides(content: evaluation.FolderState, name: names.SiteName, site: sections.Site) -> sections.Overrides:
     return content.sections.merge(content.sections.matching(name, site), content.base)
 
 
-def find_differences(sites: sections.Sites, before: evaluation.Content, after: evaluation.Content) -> Differences:
+def find_differences(
+    sites: sections.Sites, before: evaluation.FolderState, after: evaluation.FolderState
+) -> Differences:
     known: dict[tuple[tuple[str, ...], ...], frozenset[Difference]] = {}
     found: dict[str, frozenset[Difference]] = {}
     distinct: dict[frozenset[Difference], frozenset[Difference]] = {}

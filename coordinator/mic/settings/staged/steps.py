@@ -143,7 +143,7 @@ class HeldFolder:
     def __init__(
         self,
         ctx: context.RequestContext,
-        content: evaluation.Content,
+        content: evaluation.FolderState,
         commit: Callable[[transactions.Branches, str], Awaitable[port.TxnResult]],
     ) -> None:
         self._ctx, self._commit_held, self.content = ctx, commit, content
@@ -303,7 +303,7 @@ class HeldFolder:
         await self._commit(new, (*candidate.keys, *tables, *candidate.schema), candidate.outcome.after, account)
 
     async def _commit(
-        self, new: record.Record, writes: Sequence[commands.Operation], after: evaluation.Content, account: str = ""
+        self, new: record.Record, writes: Sequence[commands.Operation], after: evaluation.FolderState, account: str = ""
     ) -> None:
         new = msgspec.structs.replace(new, key_count=count_keys(after.base), has_sections=bool(after.sections))
         put = commands.put(keys.folder_record(keys.KV_STAGED, self._folder), msgspec.msgpack.encode(new))

@@ -17,7 +17,7 @@ SIGNER = origin.Signer(1, 1, lambda _kind, _payload: b"")
 class Chain:
     def __init__(self):
         self.origin = origin.Origin(dict.fromkeys(SITES, (FOLDER,)), (), 1)
-        self._content = evaluation.Content(sections.Base(FOLDER, ()), sections.NONE, ())
+        self._content = evaluation.FolderState(sections.Base(FOLDER, ()), sections.NONE, ())
         self._table, self._revisions = site_table.EMPTY, itertools.count(2)
 
     def apply(self, shared, numbers):

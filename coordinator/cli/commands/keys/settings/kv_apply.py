@@ -162,14 +162,14 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         _add_sections(plan, given.sites, wanted.texts, usage)
     desired = {(folder + name).encode(): text.encode() for name, text in wanted.texts.items()}
     _check_names(folder, desired, usage)
-    changes = (kv_changes.Change(key, stored.items.get(key), new) for key, new in desired.items())
+    changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
     others = {key: item for key, item in stored.items.items() if key not in desired}
     others = without_transient(others, usage, plan.notes)
     folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
     unlisted = [key for key, item in others.items() if not _is_placeholder(key, item, folders)]
     if prune:
-        plan.changes += [kv_changes.Change(key, others[key], None) for key in unlisted]
+        plan.changes += [kv_changes.KeyChange(key, others[key], None) for key in unlisted]
     else:
         plan.notes += kv_changes.describe_keys(unlisted, "the file lacks {}, which only --prune would delete")
     has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
@@ -222,7 +222,7 @@ def _read_schemas(
     return schemas.with_change(change)
 
 
-def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_changes.Change]) -> dict[bytes, str]:
+def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_changes.KeyChange]) -> dict[bytes, str]:
     """Return the other accounts that have made the last change of these keys, as far as the history knows."""
     if not 0 < len(changes) <= limits.KV_TXN_CONDITIONS:
         return {}

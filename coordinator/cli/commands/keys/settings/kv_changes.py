@@ -36,7 +36,7 @@ _SIGNS: Final = {"create": "+", "update": "~", "delete": "-"}
 _COLOURS: Final = {"+": "32", "~": "33", "-": "31", "!": "31", "@": "36"}
 
 
-class Change(NamedTuple):
+class KeyChange(NamedTuple):
     """The change of one absolute key. `old` is None for a new key, and `new` is None for a deletion."""
 
     key: bytes
@@ -75,7 +75,7 @@ class Plan:
 
     prefix: str
     schemas: kv_schemas.Schemas
-    changes: list[Change] = dataclasses.field(default_factory=list)
+    changes: list[KeyChange] = dataclasses.field(default_factory=list)
     guard: kv.FolderGuard | None = None
     notes: list[str] = dataclasses.field(default_factory=list)
     authors: Mapping[bytes, str] = dataclasses.field(default_factory=dict)
@@ -209,7 +209,7 @@ def describe_keys(keys: Sequence[bytes], text: str) -> list[str]:
     return [f"{text.format(wording.count(len(keys), 'key'))}: {list_keys(keys, wording.NAMES_LISTED)}"] if keys else []
 
 
-def apply_changes(stored: Stored, changes: Sequence[Change]) -> dict[bytes, bytes | None]:
+def apply_changes(stored: Stored, changes: Sequence[KeyChange]) -> dict[bytes, bytes | None]:
     """Return the keys that programs would get as settings, with None for those that are being deleted."""
     kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
     return {key: stored.items[key].data for key in kept} | {change.key: change.new for change in changes}
@@ -384,7 +384,7 @@ def await_change(
     return kv_readers.await_programs(console, plan.prefix, wait, review.form, fields)
 
 
-def _check_size(changes: Sequence[Change]) -> None:
+def _check_size(changes: Sequence[KeyChange]) -> None:
     hint = "nothing was written; change one subfolder, or one part of the file, at a time"
     if len(changes) > limits.KV_TXN_CONDITIONS:
         raise errors.TooLargeError(
@@ -473,7 +473,7 @@ def _describe_difference(shown: Plan, plan: Plan) -> str:
 # --- output -----------------------------------------------------------------------------------------------------------
 
 
-def _count(changes: Sequence[Change]) -> str:
+def _count(changes: Sequence[KeyChange]) -> str:
     counts = collections.Counter(change.action for change in changes)
     return ", ".join(f"{counts[action]:,} to {action}" for action in _SIGNS)
 
@@ -515,7 +515,7 @@ def _schema_action(old: str | None, new: str | None) -> str:
     return "create" if old is None else "delete" if new is None else "update"
 
 
-def _format_change(change: Change, plan: Plan) -> Iterator[str]:
+def _format_change(change: KeyChange, plan: Plan) -> Iterator[str]:
     note = " (will no longer expire)" if change.old and change.old.lease and change.new is not None else ""
     if author := plan.authors.get(change.key):
         note += f" ({'deleted' if change.old is None else 'last changed'} by {text_rendering.escape_invisible(author)})"
@@ -563,7 +563,7 @@ def _plan_to_json(plan: Plan) -> dict[str, Any]:
     return result
 
 
-def _to_json(change: Change) -> dict[str, str | None]:
+def _to_json(change: KeyChange) -> dict[str, str | None]:
     parts = {"key": change.key, "old": change.old_value, "new": change.new}
     try:
         fields = {name: None if data is None else data.decode() for name, data in parts.items()}

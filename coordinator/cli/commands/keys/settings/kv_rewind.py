@@ -58,7 +58,7 @@ def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix:
             skipped.append(name)
         elif entry.type not in {"put", "delete"}:
             unknown.append(name)
-        elif (change := kv_changes.Change(name, old, new)).is_needed:
+        elif (change := kv_changes.KeyChange(name, old, new)).is_needed:
             plan.changes.append(change)
     causes = [past.obstacle] if past.obstacle else []
     if unknown:
