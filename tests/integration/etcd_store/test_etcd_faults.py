@@ -225,7 +225,7 @@ async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
             assert last > store.gateway.revision
             assert await later.lost([before, own]) == ()
             assert await later.lost([before, after, own]) == (history_marks.LOST,)
-            assert history_marks.LOST in (await later.status()).alarms
+            assert f"{history_marks.LOST}; run `tiercast store recover`" in (await later.status()).alarms
 
 
 @pytest.mark.real_timeouts("store")
