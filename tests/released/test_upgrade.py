@@ -15,6 +15,15 @@ from tests.released import check, releases, session, surface, surface_diff
 from tests.support import installation
 
 END_S = 30.0
+EVERYDAY_SEED = 2
+BREAKS_OF_0_11 = (
+    "child_takes_sigterm is",
+    "run_batch_offline --cache batch.cache --restart`: variables is",
+    "storage/kind`: exit is 64 instead of 0",
+    "partner is \"'secret",
+    'readers: batch is ["rejected"]',
+    "logo is",
+)
 IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings", "owned"}
 """One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 
@@ -68,3 +77,14 @@ def test_a_system_with_every_kind_of_object_opens_and_offers_callers_what_it_did
     now = json.loads((tmp_path / "surface.json").read_text(encoding="utf-8"))
     for release in releases.ALL:
         assert not sorted(set(surface_diff.differences(release.read("surface"), now))), release
+
+
+def test_everyday_operations_differ_from_the_previous_release_only_by_corrections():
+    code, out = run("everyday.compare", EVERYDAY_SEED)
+    assert code == 0, out
+
+
+@pytest.mark.extended
+def test_the_everyday_operations_find_what_0_11_has_broken():
+    code, out = run("everyday.compare", 1, 2, 3, "--old", "0.10.0", "--new", "0.11.0")
+    assert (code, [one for one in BREAKS_OF_0_11 if one not in out]) == (1, []), out

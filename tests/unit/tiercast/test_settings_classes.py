@@ -100,7 +100,7 @@ def test_bytes_that_the_releases_read_differently_draw_a_warning(kind, expected)
         (pydantic.create_model("Shop", f=(bytes, ...), size=(pydantic.PositiveInt, 1)), []),
     ],
 )
-def test_the_schema_command_warns_of_bytes_beside_a_constraint(model, fields, monkeypatch, capsys):
+def test_the_schema_command_warns_of_bytes_in_a_class_with_a_constraint(model, fields, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "shop_settings", types.SimpleNamespace(Shop=model))
     assert schema.main(["shop_settings:Shop"]) == 0
     out, warnings = capsys.readouterr()
