@@ -6,6 +6,7 @@ import pytest
 
 from coordinator.mic.kv import guarded
 from tests.support import conditions, site_world, staged_world
+from tiercast import errors
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -123,6 +124,19 @@ async def test_a_concurrent_change_of_the_sections_is_kept(world, monkeypatch, o
     monkeypatch.setattr(guarded, "commit", overtaken)
     assert (await kv(world, "put till/tax 7 --site b1")).exit == 0
     assert ((await world.at("b1"))["tax"], (await world.at(other.split()[-1]))["tills"]) == ("7", "9")
+
+
+async def test_a_put_outlasts_the_rate_limit(world, monkeypatch):
+    commit, failures = guarded.commit, [errors.BusyError("too many requests")] * 8
+
+    async def limited(*arguments):
+        if failures:
+            raise failures.pop()
+        return await commit(*arguments)
+
+    monkeypatch.setattr(guarded, "commit", limited)
+    assert (await kv(world, "put till/tax 7 --site b1")).exit == 0
+    assert (await world.at("b1"))["tax"] == "7"
 
 
 @pytest.mark.parametrize("tills", ["5", "6"])

@@ -64,7 +64,9 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
         console.say(f"revision {written}")
     try:
         state = _poll(console, folder, wait, written, deadline)
-        delivery = _await_servers(console, prefix, written or state.revision, deadline.at - now())
+        delivery = None
+        if not wait.site or state.outdated_servers:  # otherwise, `state` shows whether the site has stored the keys
+            delivery = _await_servers(console, prefix, written or state.revision, deadline.at - now())
     except errors.TiercastError:
         console.message(
             f"{f'revision {written} was written, but ' if written else ''}the programs could not be checked"

@@ -4,7 +4,7 @@ Invariant: the sections are read after the folder's guard has its revision, so n
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -14,8 +14,10 @@ from coordinator.cli.commands.keys.settings import kv_changes, kv_checks, kv_rea
 from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.api import kv, site_values, staged_changes
-from tiercast.common import key_names
-from tiercast.connection import key_requests
+from tiercast.common import backoff, key_names
+from tiercast.connection import api_client, key_requests
+
+_BUSY_PAUSES_S: Final = (0.5, 5.0)  # the first and the longest
 
 
 class _Edit(NamedTuple):
@@ -37,7 +39,7 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
         edit = _Edit(key_names.absolute(key), site, None if data is None else data.decode())
     except UnicodeDecodeError:
         raise errors.UsageError("a value by site must be UTF-8 text") from None
-    plan, done = kv_changes.write_latest(console, lambda: _plan(console, edit))
+    plan, done = _write_patiently(console, edit)
     review = kv_changes.Review(form, dry_run=False, detailed_exitcode=False, yes=True, wait_s=wait_s)
     owner = plan.schemas.find_owner(plan.prefix)
     if plan.is_empty and data is not None and owner and owner.staged == staged_changes.RUNNING:
@@ -54,6 +56,19 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
     text = str(deleted) if data is None else f"revision {done.revision}"
     console.say(printing.format_structured(form, msgspec.json.encode(fields)) or text)
     return exits.Exit.OK
+
+
+def _write_patiently(console: session.Session, edit: _Edit) -> tuple[kv_changes.Plan, kv.Done]:
+    """Each check counts heavily against the token's rate limit, which a few simultaneous commands already reach."""
+    attempt = 0
+    while True:
+        try:
+            return kv_changes.write_latest(console, lambda: _plan(console, edit))
+        except errors.TiercastError as error:
+            attempt += 1
+            if api_client.code_of(error) != errors.BusyError.code or attempt == kv_changes.ATTEMPTS:
+                raise
+        console.sleep(console.random.uniform(0, backoff.delay_s(attempt, *_BUSY_PAUSES_S)))
 
 
 def _plan(console: session.Session, edit: _Edit) -> kv_changes.Plan:
