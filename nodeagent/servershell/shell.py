@@ -64,6 +64,7 @@ from nodeagent.servershell.local import (
     local_view,
     local_writes,
     restart_notice,
+    role_evidence,
     view_socket,
     withdrawn_settings,
 )
@@ -199,7 +200,12 @@ class ServerShell:
         self._writes = local_writes.LocalWrites(place.layout, self.machine, env)
         self._upward = parent_requests.PendingRequests(self._ask)
         self._services = self._create_service_directory()
-        self._readers = local_readers.LocalReaders(self._keys.copy, self.machine, place.layout.run / READERS_FOLDER)
+        self._readers = local_readers.LocalReaders(
+            self._keys.copy,
+            self.machine,
+            place.layout.run / READERS_FOLDER,
+            role_evidence.RoleFiles(place.layout.logs, place.layout.state),
+        )
         self._window = view_socket.LocalViewServer(
             self._local_view,
             self._keys,

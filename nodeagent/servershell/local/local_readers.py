@@ -76,9 +76,8 @@ class LocalReaders:
         copy: replica.Replica,
         server: Server,
         directory: pathlib.Path,
-        files: role_evidence.RoleFiles | None = None,
+        files: role_evidence.RoleFiles,
     ) -> None:
-        files = files or role_evidence.RoleFiles(directory.parents[1] / "logs", directory.parents[1] / "state")
         self._copy, self._server, self._clock, self._files = copy, server, copy.clock, files
         self._table = reader_table.Table(limits.LOCAL_WATCHERS)
         self._known = known_readers.KnownReaders(directory)
