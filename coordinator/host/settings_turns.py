@@ -47,7 +47,7 @@ class TurnTaker(Generic[V]):
         self._observed = readers.Turn(name=name)
         self.decision: readers.TurnDecision | None = None
         """The last response to the current request, or None if the replica does not ask."""
-        self._ready_at = self._asked_at = math.inf
+        self._ready_at = self._requested_at = math.inf
         self._holds_until = -math.inf
         self._has_stopped = False
 
@@ -88,7 +88,7 @@ class TurnTaker(Generic[V]):
             self.withdraw()
             return readers.TurnDecision(is_granted=True)
         if (decision := self.decision) is None:
-            self.decision, self._asked_at = _ASKING, now
+            self.decision, self._requested_at = _ASKING, now
         elif decision.is_granted:
             self._holds_until = now + max(readers.TURN_S, _STARTS * self._fallback.ready_timeout_s)
             self.decision, self._has_stopped = None, False
@@ -103,7 +103,7 @@ class TurnTaker(Generic[V]):
         ready_s = max(0.0, now - self._ready_at) if self._ready_at < math.inf else None
         turn = msgspec.structs.replace(self._observed, ready_s=ready_s)
         if self.decision is not None and not self.decision.is_granted:
-            return msgspec.structs.replace(turn, phase="asking", asking_s=max(0.0, now - self._asked_at))
+            return msgspec.structs.replace(turn, phase="asking", asking_s=max(0.0, now - self._requested_at))
         is_holding = self.decision is not None or now < self._holds_until
         return msgspec.structs.replace(turn, phase="holding" if is_holding else "idle")
 

@@ -236,8 +236,8 @@ class Change:
         change = self.record.change
         for site in change.stages[change.stage - 1].sites:
             self.programs[site].deliver(self.now)
-        judge = verdicts.StageJudge(self.record, self.now, WALL + self.now)
-        while (verdict := judge.observe(self.observe(change.reached_sites), self.now)).kind is verdicts.Kind.WAIT:
+        evaluator = verdicts.StageEvaluator(self.record, self.now, WALL + self.now)
+        while (verdict := evaluator.observe(self.observe(change.reached_sites), self.now)).kind is verdicts.Kind.WAIT:
             pass
         return verdict
 

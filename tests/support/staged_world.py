@@ -33,8 +33,8 @@ class World(site_world.World):
     async def at(self, site, folder=b"/kv/till/"):
         return await super().at(site, folder, waits=False)
 
-    async def _observe(self, ctx, asked):
-        folder, sites = asked.folder, asked.sites
+    async def _observe(self, ctx, question):
+        folder, sites = question.folder, question.sites
         requested_at, programs = ctx.clock.monotonic(), []
         for site in sorted(set(sites).intersection(BRANCHES) - self.offline):
             self.seen[site].append(values := await self.at(site))

@@ -72,7 +72,7 @@ class _Peer(msgspec.Struct):
 
     state: ServerState
     responded_at: float = -math.inf
-    asked_at: float = -math.inf
+    requested_at: float = -math.inf
     silent_since: float = math.inf
     """The time of the first unanswered request, among requests without a long pause between them."""
 
@@ -202,8 +202,8 @@ class SiteTurns:
                     tasks.start_soon(ask_one, server)
         for server in addresses.keys() - responses.keys():
             peer = self._peers.setdefault(server, _Peer(ServerState(server)))
-            is_same_series = began_at < peer.asked_at + reader_table.SILENT_S
-            peer.silent_since, peer.asked_at = (
+            is_same_series = began_at < peer.requested_at + reader_table.SILENT_S
+            peer.silent_since, peer.requested_at = (
                 min(peer.silent_since, began_at) if is_same_series else began_at,
                 began_at,
             )

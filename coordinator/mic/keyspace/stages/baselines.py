@@ -42,7 +42,7 @@ class Baseline(NamedTuple):
         return {site for site, one in self.conditions.items() if one in conditions}
 
 
-def find_excused_periods(earlier: Iterable[staged_changes.Outcome], wall: float) -> list[tuple[float, float]]:
+def find_failed_changes(earlier: Iterable[staged_changes.Outcome], wall: float) -> list[tuple[float, float]]:
     """Return the periods of the changes that have not passed, as times before `wall`. Their failures are no habit."""
     failed = (one for one in earlier if one.state != staged_changes.PASSED)
     return [(wall - one.ended - RETURN_S, wall - one.started) for one in failed]
@@ -52,7 +52,7 @@ def take(
     seen: observations.Observation,
     folder: str,
     differences: selection.Differences,
-    excused: Sequence[tuple[float, float]] = (),
+    failed_changes: Sequence[tuple[float, float]] = (),
 ) -> Baseline:
     """Return the baseline of the sites in `differences`."""
     present = [one for one in seen.programs if one.site in differences and not observations.is_job(one)]
@@ -62,7 +62,7 @@ def take(
     unwell = [one for one in reporting if one.state != readers.CURRENT or (one.role and one.ready_s is None)]
     bystanders = [one for one in set(present).difference(concerned) if one.role]
     unconfirmed = {seen.identify_process(one): one.site for one in (*unwell, *bystanders)}
-    restless = {seen.identify_program(one): one.site for one in concerned if _restarts_often(one, excused)}
+    restless = {seen.identify_program(one): one.site for one in concerned if _restarts_often(one, failed_changes)}
     trusted = [one for one in concerned if seen.identify_process(one) not in unconfirmed]
     witnesses = {seen.identify_program(one): one for one in trusted if one.state == readers.CURRENT}
     steady = {one.site for digest, one in witnesses.items() if digest not in restless}
@@ -93,7 +93,7 @@ def _reads_change(one: readers.Reader, folder: str, differences: selection.Diffe
     return any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
 
 
-def _restarts_often(one: readers.Reader, excused: Sequence[tuple[float, float]]) -> bool:
+def _restarts_often(one: readers.Reader, failed_changes: Sequence[tuple[float, float]]) -> bool:
     """Recognise a batch worker, or a server that recycles its workers."""
     recent = (age_s for age_s in (*one.failed_ago_s, *one.replaced_ago_s) if age_s <= REPEAT_S)
-    return sum(not any(least_s <= age_s <= most_s for least_s, most_s in excused) for age_s in recent) > 1
+    return sum(not any(least_s <= age_s <= most_s for least_s, most_s in failed_changes) for age_s in recent) > 1

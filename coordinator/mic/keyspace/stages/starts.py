@@ -25,20 +25,20 @@ class StageStart:
 
     def __init__(self, stored: record.Record, differences: selection.Differences, now: float, wall: float) -> None:
         change = stored.change
-        self._record, self._began_at, self._judge = stored, now, verdicts.StageJudge(stored, now, wall)
+        self._record, self._began_at, self._evaluator = stored, now, verdicts.StageEvaluator(stored, now, wall)
         sites = *change.stages[change.stage - 1].sites, *[record.CLIENTS] * change.is_in_last_stage
         self._differences = {site: differences.get(site, frozenset()) for site in sites}
 
     def observe(self, seen: observations.Observation, now: float, wall: float) -> verdicts.Verdict | record.Record:
         """Return a verdict that does not pass, or the record with which the stage is to be delivered."""
-        change, earlier = self._record.change, self._judge.observe(seen, now)
+        change, earlier = self._record.change, self._evaluator.observe(seen, now)
         if seen.is_system_frozen and earlier.kind is not verdicts.Kind.FAIL:
-            self._began_at, self._judge = now, verdicts.StageJudge(self._record, now, wall)
+            self._began_at, self._evaluator = now, verdicts.StageEvaluator(self._record, now, wall)
             return verdicts.Verdict(verdicts.Kind.WAIT, "the end of the freeze")
         if earlier.kind is not verdicts.Kind.PASS:
             return earlier
-        excused = baselines.find_excused_periods(change.earlier, wall)
-        baseline = baselines.take(seen, change.prefix, self._differences, excused)
+        failed_changes = baselines.find_failed_changes(change.earlier, wall)
+        baseline = baselines.take(seen, change.prefix, self._differences, failed_changes)
         ready = (change.stage > 1 and baseline.sites(_READY)) or baseline.sites(_READY, _IMPAIRED)
         unready, waited_s = set() if change.is_in_last_stage else self._differences.keys() - ready, now - self._began_at
         is_blocked = bool(unready) and (change.stage == 1 or not ready)

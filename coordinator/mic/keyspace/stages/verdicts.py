@@ -1,7 +1,7 @@
 """Decides from the programs' reports whether a stage passes, fails or waits. All times are monotonic.
 
-Each observation gives every witness one `Standing`, and `StageJudge._must_wait` is the manual's table of what follows
-from a standing in an early stage and in the last one.
+Each observation gives every witness one `Status`, and `StageEvaluator._must_wait` is the manual's table of what follows
+from a status in an early stage and in the last one.
 
 Invariants:
 
@@ -45,7 +45,7 @@ class Verdict(NamedTuple):
     notes: tuple[str, ...] = ()
 
 
-class Standing(enum.Enum):
+class Status(enum.Enum):
     """What a stage would wait for from a witness, from the most serious cause to the least."""
 
     REJECTING = "an acceptance by {} (the previous values were rejected too)"
@@ -62,12 +62,12 @@ class Standing(enum.Enum):
     PASSED = ""
 
 
-_RANKS: Final = {one: rank for rank, one in enumerate(Standing)}
-_Standings = Mapping[record.Witness, Standing]
+_RANKS: Final = {one: rank for rank, one in enumerate(Status)}
+_Statuses = Mapping[record.Witness, Status]
 _Programs = Mapping[bytes, list[readers.Reader]]
 
 
-class StageJudge:
+class StageEvaluator:
     """Follows one stage, and judges all witnesses so far. Before the stage is delivered, those are the witnesses of the
     earlier stages. A new leader starts again.
     """
@@ -87,7 +87,7 @@ class StageJudge:
         self._own_sites = {*stages[-1].sites, *[record.CLIENTS] * self._is_last} if change.is_delivered else set()
         self._stage_s = change.stage_s if change.is_delivered else 0.0
         self._deadline = now + self._stage_s + GRACE_S
-        self._extensions_s: dict[Standing, float] = {}
+        self._extensions_s: dict[Status, float] = {}
         self._accepted_at: dict[object, float] = {}
         self._queued: dict[object, bool] = {}
         """For each replica that has waited for a turn, whether it has finished the turn."""
@@ -104,22 +104,22 @@ class StageJudge:
             self._listed_at = min(self._listed_at, now)
         roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
         removed = self._roles - roles - programs.keys()
-        standings = {
-            one: self._judge_witness(one, programs.get(one.digest, []), seen, now)
+        statuses = {
+            one: self._evaluate_witness(one, programs.get(one.digest, []), seen, now)
             for one in self._witnesses
             if one.digest not in removed
         }
-        self._extend_deadline(standings, programs, seen, now)
+        self._extend_deadline(statuses, programs, seen, now)
         is_late = now >= self._deadline + sum(self._extensions_s.values())
-        if awaited := self._find_awaited(standings, is_late=is_late):
+        if awaited := self._find_awaited(statuses, is_late=is_late):
             worst = min(awaited.values(), key=_RANKS.__getitem__)
-            own = [one for one, standing in awaited.items() if standing is worst]
+            own = [one for one, status in awaited.items() if status is worst]
             text = worst.value.format(_list(own, programs))
-            if not is_late or worst is Standing.ACCEPTED:
+            if not is_late or worst is Status.ACCEPTED:
                 return Verdict(Kind.WAIT, text)
             reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
-        return self._conclude(standings, programs, seen, is_late=is_late)
+        return self._conclude(statuses, programs, seen, is_late=is_late)
 
     def _group(self, seen: observations.Observation) -> _Programs:
         """Sort the processes by their digest in the record. Release 0.11.0 stores that of a role's name."""
@@ -152,36 +152,38 @@ class StageJudge:
         """Return the times of a program's failures since its site has got the change."""
         return sorted(now - age_s for age_s in one.failed_ago_s if now - age_s >= self._delivered_at[one.site])
 
-    # --- standings ----------------------------------------------------------------------------------------------------
+    # --- statuses -----------------------------------------------------------------------------------------------------
 
-    def _judge_witness(
+    def _evaluate_witness(
         self, witness: record.Witness, processes: list[readers.Reader], seen: observations.Observation, now: float
-    ) -> Standing:
+    ) -> Status:
         """A program passes when each of its processes from before the stage has passed or left, and one has passed."""
         if witness.server in seen.offline:
-            return Standing.OFFLINE
-        own = [(one, self._judge_process(one, seen, now)) for one in processes if one.state in observations.REPORTING]
-        best = max((standing for _, standing in own), key=_RANKS.__getitem__, default=Standing.MISSING)
+            return Status.OFFLINE
+        own = [
+            (one, self._evaluate_process(one, seen, now)) for one in processes if one.state in observations.REPORTING
+        ]
+        best = max((status for _, status in own), key=_RANKS.__getitem__, default=Status.MISSING)
         earlier = (
-            standing
-            for one, standing in own
-            if one.role or standing is Standing.REJECTING or now - one.running_s <= self._listed_at
+            status
+            for one, status in own
+            if one.role or status is Status.REJECTING or now - one.running_s <= self._listed_at
         )
-        standings = [best, *earlier]
+        statuses = [best, *earlier]
         if witness.digest not in self._restless and any(self._is_suspect(one, best, now) for one in processes):
-            standings.append(Standing.SUSPECT)
-        worst = min(standings, key=_RANKS.__getitem__)
-        return Standing.FROZEN if witness.site in seen.frozen and worst is not Standing.PASSED else worst
+            statuses.append(Status.SUSPECT)
+        worst = min(statuses, key=_RANKS.__getitem__)
+        return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
 
-    def _is_suspect(self, one: readers.Reader, best: Standing, now: float) -> bool:
+    def _is_suspect(self, one: readers.Reader, best: Status, now: float) -> bool:
         """If the process that has failed has no successor, the other processes of its program can take its place."""
         if not (failures := self._find_failures(one, now)):
             return False
         if now - failures[-1] < (needed_s := max(SUSPECT_S, self._change.stage_s)):
             return True
-        return _find_uptime_s(one) < needed_s if one.state in observations.REPORTING else best is Standing.MISSING
+        return _find_uptime_s(one) < needed_s if one.state in observations.REPORTING else best is Status.MISSING
 
-    def _judge_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Standing:
+    def _evaluate_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Status:
         if obstacle := _find_obstacle(one):
             return obstacle
         unseen_s, is_own = one.age_s if one.is_unobserved and not one.role else 0.0, one.site in self._own_sites
@@ -190,20 +192,20 @@ class StageJudge:
         after_restart_s = max(self._stage_s, limits.PROBATION_S)
         up_s = _find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
-            return Standing.RESTARTED
+            return Status.RESTARTED
         needed_s = after_restart_s if one.restarts else self._stage_s
-        return Standing.ACCEPTED if is_own and accepted_s < needed_s else Standing.PASSED
+        return Status.ACCEPTED if is_own and accepted_s < needed_s else Status.PASSED
 
     def _extend_deadline(
-        self, standings: _Standings, programs: _Programs, seen: observations.Observation, now: float
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
     ) -> None:
-        for witness, standing in standings.items():
+        for witness, status in statuses.items():
             own = programs.get(witness.digest, [])
-            if standing is Standing.SUSPECT:
-                self._extensions_s[standing] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
-            elif standing is Standing.POSTPONED:
+            if status is Status.SUSPECT:
+                self._extensions_s[status] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
+            elif status is Status.POSTPONED:
                 give_up_s = max(seen.role_of(one).give_up_s for one in own)
-                self._extensions_s[standing] = max(give_up_s, self._extensions_s.get(standing, 0.0))
+                self._extensions_s[status] = max(give_up_s, self._extensions_s.get(status, 0.0))
             for one in own:
                 if one.awaits_turn and now - one.running_s <= self._listed_at:
                     self._queued.setdefault(_identify(one), False)
@@ -212,48 +214,48 @@ class StageJudge:
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
-    def _find_awaited(self, standings: _Standings, *, is_late: bool) -> _Standings:
+    def _find_awaited(self, statuses: _Statuses, *, is_late: bool) -> _Statuses:
         """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
-        proven = {one.site for one, standing in standings.items() if standing is Standing.PASSED}
-        awaited = {one: own for one, own in standings.items() if self._must_wait(one, own, proven, is_late=is_late)}
-        if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Standing.SUSPECT}:
+        proven = {one.site for one, status in statuses.items() if status is Status.PASSED}
+        awaited = {one: own for one, own in statuses.items() if self._must_wait(one, own, proven, is_late=is_late)}
+        if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Status.SUSPECT}:
             self._suspects = set(awaited)
         return {one: own for one, own in awaited.items() if self._suspects is None or one in self._suspects}
 
-    def _must_wait(self, witness: record.Witness, standing: Standing, proven: set[str], *, is_late: bool) -> bool:
+    def _must_wait(self, witness: record.Witness, status: Status, proven: set[str], *, is_late: bool) -> bool:
         """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
-        is_absent, is_restless = standing in {Standing.OFFLINE, Standing.FROZEN}, witness.digest in self._restless
-        if standing is Standing.PASSED:
+        is_absent, is_restless = status in {Status.OFFLINE, Status.FROZEN}, witness.digest in self._restless
+        if status is Status.PASSED:
             return False
         if not self._is_last:
             if witness.site not in self._own_sites:  # the witness has passed its own stage
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
         has_veto = witness.digest not in self._unconfirmed
-        if is_absent or standing is Standing.REJECTING:
+        if is_absent or status is Status.REJECTING:
             return False
-        if standing is Standing.MISSING:
+        if status is Status.MISSING:
             return has_veto and not is_restless and not proven
         if is_restless:
-            return standing is Standing.ACCEPTED
-        return not is_late or (has_veto and standing is not Standing.POSTPONED)
+            return status is Status.ACCEPTED
+        return not is_late or (has_veto and status is not Status.POSTPONED)
 
     # --- the end of a stage -------------------------------------------------------------------------------------------
 
     def _conclude(
-        self, standings: _Standings, programs: _Programs, seen: observations.Observation, *, is_late: bool
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, *, is_late: bool
     ) -> Verdict:
         """Decide about a stage that waits for no witness."""
-        own = (one for one in standings if self._is_last or one.site in self._own_sites)
-        passed = [one for one in own if standings[one] is Standing.PASSED]
+        own = (one for one in statuses if self._is_last or one.site in self._own_sites)
+        passed = [one for one in own if statuses[one] is Status.PASSED]
         if not self._is_last and (unproven := self._own_sites - {one.site for one in passed}):
             text = f"a program at {wording.listing(sorted(unproven))}"
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}") if is_late else Verdict(Kind.WAIT, text)
         if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
             return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
         if seen.requested_at < self._began_at + self._stage_s:
-            return Verdict(Kind.WAIT, Standing.ACCEPTED.value)
-        summary, notes = self._summarise(passed, seen), self._name_gaps(standings, programs, seen)
+            return Verdict(Kind.WAIT, Status.ACCEPTED.value)
+        summary, notes = self._summarise(passed, seen), self._name_gaps(statuses, programs, seen)
         if self._is_last and (late := _find_rejection([one for one in seen.programs if one.site not in seen.frozen])):
             return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
         return Verdict(Kind.PASS, summary, notes=notes)
@@ -270,9 +272,9 @@ class StageJudge:
             f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
         )
 
-    def _name_gaps(self, standings: _Standings, programs: _Programs, seen: observations.Observation) -> tuple[str, ...]:
-        def name(*wanted: Standing) -> list[str]:
-            own = (one for one in standings if standings[one] in wanted and one.digest not in self._restless)
+    def _name_gaps(self, statuses: _Statuses, programs: _Programs, seen: observations.Observation) -> tuple[str, ...]:
+        def name(*wanted: Status) -> list[str]:
+            own = (one for one in statuses if statuses[one] in wanted and one.digest not in self._restless)
             return [_list([one], programs) for one in own]
 
         failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
@@ -280,19 +282,19 @@ class StageJudge:
         gaps = {"ignored the rejection by {}, which had not confirmed the previous values": ignored}
         if self._is_last:
             sites = set(self._change.reached_sites)
-            quiet = sites - {one.site for one in standings} - {*seen.frozen, *seen.invalid_sites}
+            quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}
             quiet -= {one.site for one in seen.programs if one.state == readers.CURRENT}
-            unproven = Standing.UNREADY, Standing.UNANSWERED, Standing.QUEUED, Standing.RESTARTED, Standing.ACCEPTED
+            unproven = Status.UNREADY, Status.UNANSWERED, Status.QUEUED, Status.RESTARTED, Status.ACCEPTED
             gaps |= {
                 "offline, and will get the change after reconnecting: {}": sorted(seen.offline),
                 "frozen, so not awaited: {}": sorted(sites.intersection(seen.frozen)),
                 "invalid, and keeping their old values: {}": sorted(seen.invalid_sites),
                 "no program has confirmed at {}": sorted(quiet),
-                "no confirmation from {}": name(Standing.MISSING, *unproven),
-                "still running with the old values, because the restart is postponed: {}": name(Standing.POSTPONED),
-                "failed once near the end of the stage, and not awaited: {}": name(Standing.SUSPECT),
+                "no confirmation from {}": name(Status.MISSING, *unproven),
+                "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
+                "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
                 "restarted often before the change, so only a rejection would have counted: {}": [
-                    _list([one], programs) for one in standings if one.digest in self._restless
+                    _list([one], programs) for one in statuses if one.digest in self._restless
                 ],
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
@@ -306,15 +308,15 @@ def _find_uptime_s(one: readers.Reader) -> float:
     return (one.ready_s or 0.0) if one.role else one.running_s
 
 
-def _find_obstacle(one: readers.Reader) -> Standing | None:
+def _find_obstacle(one: readers.Reader) -> Status | None:
     """Return what keeps a process from running with the change."""
     if one.state in observations.REJECTIONS:
-        return Standing.REJECTING
+        return Status.REJECTING
     if one.state == readers.WAITING and (one.awaits_turn or one.postponed):
-        return Standing.QUEUED if one.awaits_turn else Standing.POSTPONED
+        return Status.QUEUED if one.awaits_turn else Status.POSTPONED
     if one.state == readers.DOWN or (one.role and one.ready_s is None):
-        return Standing.UNREADY
-    return Standing.UNANSWERED if one.state == readers.WAITING else None
+        return Status.UNREADY
+    return Status.UNANSWERED if one.state == readers.WAITING else None
 
 
 def _list(witnesses: Iterable[record.Witness], programs: _Programs) -> str:

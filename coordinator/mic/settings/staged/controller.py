@@ -29,7 +29,7 @@ class _Run:
 
     def __init__(self, stored: record.Stored, now: float, wall: float) -> None:
         self.stored = stored
-        self.judge = verdicts.StageJudge(stored.record, now, wall) if stored.change.is_delivered else None
+        self.evaluator = verdicts.StageEvaluator(stored.record, now, wall) if stored.change.is_delivered else None
         self.start: starts.StageStart | None = None
         self.invalid_sites: Collection[str] = ()
         """The sites that would keep their old values."""
@@ -113,7 +113,7 @@ async def follow_programs(ctx: context.RequestContext) -> float | None:
 async def _try_to_advance(ctx: context.RequestContext, folder: bytes, run: _Run) -> None:
     try:
         try:
-            await (_watch(ctx, run, run.judge) if run.judge else _prepare(ctx, run))
+            await (_watch(ctx, run, run.evaluator) if run.evaluator else _prepare(ctx, run))
         except steps.REFUSALS as error:
             await _conclude(ctx, run, verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message))
     except errors.TiercastError as error:
@@ -122,13 +122,13 @@ async def _try_to_advance(ctx: context.RequestContext, folder: bytes, run: _Run)
 
 async def _observe(ctx: context.RequestContext, run: _Run, sites: list[str]) -> observations.Observation:
     change = run.stored.change
-    asked = surveys.Question(change.prefix, run.stored.revision, sites, includes_clients=change.is_in_last_stage)
-    return await surveys.observe(ctx, asked)
+    question = surveys.Question(change.prefix, run.stored.revision, sites, includes_clients=change.is_in_last_stage)
+    return await surveys.observe(ctx, question)
 
 
-async def _watch(ctx: context.RequestContext, run: _Run, judge: verdicts.StageJudge) -> None:
+async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator) -> None:
     seen = await _observe(ctx, run, run.stored.change.reached_sites)
-    await _conclude(ctx, run, judge.observe(seen, ctx.clock.monotonic()))
+    await _conclude(ctx, run, evaluator.observe(seen, ctx.clock.monotonic()))
 
 
 async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Verdict) -> None:

@@ -66,11 +66,11 @@ async def _find_conditions(
     stored = steps.keyspace(ctx).owned.staged.get(folder)
     pilots = {one.site for one in stored.record.witnesses} if stored and not stored.change.is_written else set()
     revision = (await ctx.store.scan(keys.LEASE, limit=1)).revision
-    asked = surveys.Question(folder.decode(), revision, differences.keys() - pilots, SURVEY_S)
-    seen = (await surveys.observe(ctx, asked))._replace(invalid_sites=outcome.table.invalid_sites)
-    seen = seen._replace(offline_sites={*seen.offline_sites, *surveys.find_offline_sites(ctx, asked.folder, pilots)})
-    excused = baselines.find_excused_periods(record.outcomes(stored.change) if stored else (), ctx.clock.wall())
-    conditions = baselines.take(seen, asked.folder, differences, excused).conditions
+    question = surveys.Question(folder.decode(), revision, differences.keys() - pilots, SURVEY_S)
+    seen = (await surveys.observe(ctx, question))._replace(invalid_sites=outcome.table.invalid_sites)
+    seen = seen._replace(offline_sites={*seen.offline_sites, *surveys.find_offline_sites(ctx, question.folder, pilots)})
+    failed_changes = baselines.find_failed_changes(record.outcomes(stored.change) if stored else (), ctx.clock.wall())
+    conditions = baselines.take(seen, question.folder, differences, failed_changes).conditions
     unreported = baselines.Condition.UNREPORTED
     return {site: _READY if site in pilots and one is unreported else one for site, one in conditions.items()}
 

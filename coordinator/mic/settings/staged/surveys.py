@@ -36,13 +36,13 @@ def is_system_frozen(ctx: context.RequestContext) -> bool:
     return "" in _find_freezes(ctx)
 
 
-async def observe(ctx: context.RequestContext, asked: Question) -> observations.Observation:
+async def observe(ctx: context.RequestContext, question: Question) -> observations.Observation:
     requested_at = ctx.clock.monotonic()
-    survey = server_readers.Survey(ctx, asked.folder, asked.revision, set(map(names.SiteName, asked.sites)))
-    await survey.run(requested_at + asked.wait_s, server_readers.ROUND_S)
+    survey = server_readers.Survey(ctx, question.folder, question.revision, set(map(names.SiteName, question.sites)))
+    await survey.run(requested_at + question.wait_s, server_readers.ROUND_S)
     programs, summary = list(survey.programs(with_ended=True)), survey.summary()
-    if asked.includes_clients:
-        programs += await _list_clients(ctx, asked.folder, asked.revision)
+    if question.includes_clients:
+        programs += await _list_clients(ctx, question.folder, question.revision)
     assert ctx.kv is not None, "the leader always has a keyspace"
     return observations.Observation(
         requested_at,
@@ -51,11 +51,11 @@ async def observe(ctx: context.RequestContext, asked: Question) -> observations.
         incomplete=survey.incomplete_servers(),
         frozen=set(ctx.state.document.sites) if is_system_frozen(ctx) else _find_freezes(ctx),
         is_system_frozen=is_system_frozen(ctx),
-        lacks_clients=asked.includes_clients and kv_readers.collecting_s(ctx) > 0,
+        lacks_clients=question.includes_clients and kv_readers.collecting_s(ctx) > 0,
         offline_sites=_find_sites_without(
-            ctx, asked.folder, asked.sites, {*summary.offline_servers, *summary.waiting_servers}
+            ctx, question.folder, question.sites, {*summary.offline_servers, *summary.waiting_servers}
         ),
-        invalid_sites=ctx.kv.owned.table_of(asked.folder.encode()).invalid_sites,
+        invalid_sites=ctx.kv.owned.table_of(question.folder.encode()).invalid_sites,
         roles={
             (server.name, one.name): observations.Role(one.identity, replica_sets.max_postponement_s(one))
             for server in survey.servers.values()

@@ -116,12 +116,12 @@ async def test_a_write_needs_the_rights_for_the_whole_folder(world, scope):
 async def test_a_concurrent_change_of_the_sections_is_kept(world, monkeypatch, other):
     commit, others = guarded.commit, [other]
 
-    async def overtaken(*arguments):
+    async def commit_after_another_write(*arguments):
         if others:
             assert (await kv(world, others.pop())).exit == 0
         return await commit(*arguments)
 
-    monkeypatch.setattr(guarded, "commit", overtaken)
+    monkeypatch.setattr(guarded, "commit", commit_after_another_write)
     assert (await kv(world, "put till/tax 7 --site b1")).exit == 0
     assert ((await world.at("b1"))["tax"], (await world.at(other.split()[-1]))["tills"]) == ("7", "9")
 

@@ -48,10 +48,10 @@ class Stage:
         self.fail_over(0.0)
 
     def fail_over(self, now):
-        self._judge = verdicts.StageJudge(self.record, now, WALL + now)
+        self._evaluator = verdicts.StageEvaluator(self.record, now, WALL + now)
 
     def at(self, now, *programs, roles=ROLES, **servers):
-        self.verdict = self._judge.observe(observations.Observation(now, programs, roles=roles, **servers), now)
+        self.verdict = self._evaluator.observe(observations.Observation(now, programs, roles=roles, **servers), now)
         return self.verdict.kind
 
     @property
