@@ -14,7 +14,7 @@ def _choices(chain):
 
 @step(_choices)
 def pass_settings_as_json(chain, name):
-    """A list and the spelling of a name reach the program, also after a change."""
+    """A list and the spelling of a name reach the program, also after a change. The log names an unusable key."""
     command = ["sh", "-c", 'printf %s "$NODE_CONFIG" > "$0"; exec sleep infinity', f"{chain.root}/json-{{server}}"]
     params = {"command": command, "settings": "flags/json/", "settings_json": "NODE_CONFIG"}
     files = [chain.root / f"json-{server}" for server in chain.branches[name].servers]
@@ -27,4 +27,9 @@ def pass_settings_as_json(chain, name):
         lambda: all(one.exists() and one.read_text("utf-8") == wanted for one in files), kiosks.RECOVERY_S
     ):
         chain.record.violations.append(f"keys: the programs of {name} have not got {wanted}")
+    chain.must("kv", "put", "flags/json/urls", "x")
+    role = f"{chain.branches[name].servers[0]}-json"
+    if not chains.until(lambda: "is both a key and a folder" in chain.run("logs", role).stdout, kiosks.RECOVERY_S):
+        chain.record.violations.append(f"keys: the log of {role} does not name the key that the role cannot take")
+    chain.must("kv", "del", "flags/json/urls")
     changes.set_role(chain, name, "json", None)
