@@ -14,7 +14,7 @@ import tempfile
 
 from bench.demo import cluster
 from tests.drill import network
-from tests.drill.keys import play, restores
+from tests.drill.keys import play, replicas, restores
 from tests.drill.keys import system as systems
 from tests.support import installation, outage_system, seeds
 
@@ -26,6 +26,7 @@ def main():
     parser.add_argument("--short", action="store_true", help="pause between rounds, and omit procedures and commands")
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
     parser.add_argument("--only-restores", action="store_true", help="only restore etcd, with which --etcd ends")
+    parser.add_argument("--replicas", action="store_true", help="instead, change the settings of replicas with turns")
     parser.add_argument(
         "--program",
         type=pathlib.Path,
@@ -47,7 +48,10 @@ def main():
     with systems.System({}, in_etcd=options.etcd or options.only_restores) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))
         drill = play.Drill(system, program.with_name("python"), options.seed, is_short=options.short)
-        if not options.only_restores:
+        if options.replicas:
+            (turns := replicas.Drill(system, options.seed)).play()
+            drill.violations, drill.counts["requests to replicas"] = turns.violations, turns.requests
+        elif not options.only_restores:
             drill.play(options.seconds)
         if system.etcd is not None and restores.is_supported(version) and not drill.violations:
             drill.violations += restores.play(system, options.seed)
@@ -63,7 +67,8 @@ def main():
 def _keep_logs(root):
     kept = pathlib.Path(tempfile.mkdtemp(prefix="drill-keys-"))
     for folder in (root / "logs", root / "programs", *root.glob("*/logs")):
-        shutil.copytree(folder, kept / folder.relative_to(root), ignore=shutil.ignore_patterns("*.draft"))
+        if folder.exists():
+            shutil.copytree(folder, kept / folder.relative_to(root), ignore=shutil.ignore_patterns("*.draft"))
     return kept
 
 

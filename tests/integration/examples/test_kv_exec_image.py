@@ -23,6 +23,9 @@ def build_image(podman):
     interpreter.copy(python, root / "usr")
     (root / "usr/bin/python3").symlink_to(f"python{python.version}")
     podman.import_image(root, re.search(r"^FROM (\S+) AS installer", DOCKERFILE.read_text(), re.MULTILINE)[1])
+    (root / "usr/bin").mkdir(parents=True)
+    (root / "usr/bin/curl").write_text("#!/bin/sh\n")  # the readiness check succeeds
+    (root / "usr/bin/curl").chmod(0o755)
     podman.import_image(root, "application")
     context.mkdir()
     shutil.copy(installation.archive(), context)
@@ -50,7 +53,7 @@ def test_a_program_in_a_restricted_container_follows_its_keys(podman, tmp_path):
         shutil.copyfile(os.environ["TIERCAST_CA"], tmp_path / "ca.pem")
         (tmp_path / "ca.pem").chmod(0o644)
         access = ("--env=TIERCAST_SERVER", "--env=TIERCAST_TOKEN", "--env=TIERCAST_CA=/ca.pem", "--network=host")
-        options = (*RESTRICTIONS, *access, f"--volume={tmp_path}/ca.pem:/ca.pem:ro")
+        options = (*RESTRICTIONS, *access, f"--volume={tmp_path}/ca.pem:/ca.pem:ro", "--tmpfs=/dev/shm:mode=1777")
         client.put("shop/colour", "green")
         podman("run", "--detach", "--name=shop", *options, "shop", "sh", "-c", PROGRAM)
         conditions.until(lambda: "colour green" in podman("logs", "shop"), "the program starts", WAIT_S, pause_s=1)
