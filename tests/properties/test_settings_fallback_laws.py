@@ -24,6 +24,7 @@ STEPS = strategies.tuples(
 class Program:
     def __init__(self):
         self.now, self.newest = 0.0, Values({"KIND": "good", "NUMBER": "0"}, 0)
+        self.runs = []
         self.boot(self.newest)
 
     def boot(self, saved):
@@ -32,7 +33,8 @@ class Program:
         self.start()
 
     def start(self):
-        ready_s, exit_s = KINDS[self.fallback.start(self.now).variables["KIND"]]
+        self.runs.append(self.fallback.start(self.now))
+        ready_s, exit_s = KINDS[self.runs[-1].variables["KIND"]]
         self.ready_at, self.exit_at = self.now + ready_s, self.now + exit_s
 
     def fail(self):
@@ -81,3 +83,33 @@ def test_program_ends_up_with_the_newest_values_or_rejects_them_and_runs_with_go
     assert fallback.running == fallback.in_use == fallback.saved
     is_good = program.newest.variables["KIND"] == "good"
     assert (fallback.in_use == program.newest, not fallback.rejection) == (is_good, is_good)
+
+
+@hypothesis.given(strategies.floats(0, 200))
+def test_one_crash_never_rejects_good_values(crash_s):
+    program = Program()
+    program.wait(100)
+    program.perform("good")
+    program.wait(crash_s)
+    program.perform("crash")
+    for _ in range(40):
+        program.wait(5)
+        assert (program.fallback.rejection, program.fallback.running) == ("", program.newest)
+    assert program.fallback.saved == program.newest
+
+
+@hypothesis.given(strategies.sampled_from([0.2, 3, 12, 40, 90, 400]), strategies.lists(STEPS, max_size=8))
+def test_withdrawn_values_never_return(staged_s, steps):
+    program = Program()
+    before = program.newest
+    program.wait(100)
+    program.perform("good")
+    withdrawn = program.newest
+    program.wait(staged_s)
+    program.newest = before._replace(revision=withdrawn.revision + 1)
+    program.fallback.on_values(program.newest, program.now)
+    earlier_runs = len(program.runs)
+    for step, pause_s in steps:
+        program.perform(step)
+        program.wait(pause_s)
+    assert withdrawn not in [program.fallback.saved, *program.runs[earlier_runs:]]

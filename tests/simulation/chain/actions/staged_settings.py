@@ -192,7 +192,10 @@ def stage_kiosk_settings(world, what, status, sites):
     current = world.tiercast("kv", "get", f"{kiosks.FOLDER}mode", must=True).output.strip()
     world.tiercast(*_words(kiosks.FOLDER, f"mode: {current}"), must=True)
     world.notes["kiosk values"].append(value := f"{what} {KERNEL.now:.1f}")
-    result = world.tiercast(*_words(kiosks.FOLDER, f"mode: {value}", *STAGES))
+    command = world.start(_words(kiosks.FOLDER, f"mode: {value}", *STAGES), world.desk)
+    if not KERNEL.run(END_S, lambda: not command.is_alive):  # a second attempt extends the deadline
+        raise BrokenPromiseError("P7", f"a staged change does not end: {command.streams.errors}")
     reached = {run.server for run in world.notes[kiosks.KIOSK] if run.value == value}
-    if (result.status, len(reached)) != (status, sites):
-        raise BrokenPromiseError("story", f"the change has reached {reached}: {result}")
+    if (command.status, len(reached)) != (status, sites):
+        output = f"{command.streams.output}{command.streams.errors}"
+        raise BrokenPromiseError("story", f"the change has reached {reached}, with code {command.status}: {output}")
