@@ -63,7 +63,7 @@ _WAIT_HELP = (
 )
 
 
-def wait_options(command: Callable[..., int], text: str = _WAIT_HELP) -> Callable[..., int]:
+def wait_options(command: Callable[..., int], text: str = _WAIT_HELP, default: str = "60s") -> Callable[..., int]:
     """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
     `wait_s`, or None without `--wait`.
     """
@@ -73,7 +73,7 @@ def wait_options(command: Callable[..., int], text: str = _WAIT_HELP) -> Callabl
         "--timeout",
         type=options.Duration(),
         default=None,
-        help="With --wait, stop waiting after this time [default: 60s].",
+        help=f"With --wait, stop waiting after this time [default: {default}].",
     )
     @functools.wraps(command)
     def wrapped(*, waits: bool, timeout: float | None, **arguments: object) -> int:

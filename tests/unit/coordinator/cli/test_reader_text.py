@@ -111,3 +111,10 @@ def test_a_wait_outlasts_a_replaced_pod_unless_its_failure_followed_the_command(
 def test_a_program_in_its_second_attempt_is_listed_with_its_failure(cli):
     cli.system.answers[V.KV_READERS] = listing(till(1, "waiting", revision=0, reason="the program exited with code 9"))
     assert "trying them again (the program exited with code 9)" in cli.run("kv", "readers", "till/").out
+
+
+def test_the_replica_that_has_rejected_the_values_comes_before_those_that_have_not_tried_them(cli):
+    untried = (till(number, "rejected", rejected=50, reason="not tried", awaits_turn=True) for number in (1, 2))
+    done = wait(cli, [listing(*untried, till(3, "rejected", rejected=50, reason=REASON))])
+    lines = [line.partition(",")[0] for line in done.out.splitlines() if " by till" in line]
+    assert (done.exit, lines) == (5, ["rejected by till on b003-a", "skipped by till on b001-a"])

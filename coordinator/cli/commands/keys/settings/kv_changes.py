@@ -149,6 +149,7 @@ review_options: Final = options.combine(
         kv_published.wait_options,
         text="Wait until the programs that read an owned folder have answered, and until every reachable server has "
         "stored published keys.",
+        default="60s, and longer while programs restart",
     ),
     click.option(
         "--min-programs",

@@ -101,9 +101,10 @@ def describe_programs(state: readers.Readers, wait_s: float) -> Iterator[str]:
         groups = collections.defaultdict[tuple[str, str], list[readers.Reader]](list)
         for one in (one for one in state.readers if one.state == kind):
             groups[one.role or one.program, _reason(one)].append(one)
-        shown = sorted(groups.items(), key=lambda item: -len(item[1]))[:NAMED]
+        shown = sorted(groups.items(), key=lambda item: (item[1][0].awaits_turn, -len(item[1])))[:NAMED]
         for (name, reason), group in shown:
             words = "postponed by" if kind == readers.WAITING and group[0].postponed else opening
+            words = "skipped by" if kind == readers.REJECTED and group[0].awaits_turn else words
             yield wording.escape_line_breaks(f"{words} {name} on {_describe_group(group)}{reason and ': '}{reason}")
         if (rest := getattr(state, kind) - sum(len(group) for _, group in shown)) > 0:
             yield f"{opening} {wording.count(rest, 'more program' if shown else 'program')}"
