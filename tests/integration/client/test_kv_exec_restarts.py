@@ -50,10 +50,11 @@ class Till:
 
     def __init__(self, system, client, directory, stack):
         self.system, self.client, self.directory, self.stack = system, client, directory, stack
-        self.folder = next(FOLDERS)
+        self.folder, self.revisions = next(FOLDERS), [0]
 
     def put(self, url):
-        return self.client.put(f"{self.folder}url", url)
+        self.revisions.append(self.client.put(f"{self.folder}url", url))
+        return self.revisions[-1]
 
     def start(self, *options, program=("sh", "-c", SERVER), stdin=subprocess.DEVNULL, **variables):
         system = self.system
@@ -72,7 +73,14 @@ class Till:
         return process
 
     def listed(self):
-        return self.system.request(base.Verb.KV_READERS, readers.ListReaders(prefix=self.folder))["readers"]
+        """Return the reports. A report has the revision of a read, which other writes to the store advance too, so
+        each revision is replaced by that of the put whose value was read.
+        """
+        found = self.system.request(base.Verb.KV_READERS, readers.ListReaders(prefix=self.folder))["readers"]
+        for report, field in itertools.product(found, ("revision", "rejected")):
+            if field in report:
+                report[field] = max(one for one in self.revisions if one <= report[field])
+        return found
 
     def await_report(self, **fields):
         def check():
@@ -179,16 +187,19 @@ def test_the_cache_forgets_withdrawn_values_even_if_the_next_run_fails(till):
 
 def test_a_program_that_twice_stops_being_ready_without_exiting_has_rejected_the_values(till):
     good, ready = till.put("good"), till.directory / "ready-hangs"
+    till.client.put("elsewhere", "")  # the coordinator's event log can be written at this moment too
     process = till.start("--cache", "cache", "--ready-timeout", "10m", *READY)
     till.await_report(state="current")
     wrong = till.put("hangs")
+    assert read_lines(process, 1) == ["good"]
     for _ in range(2):
+        assert read_lines(process, 1) == ["hangs"]
         ready.touch()
         till.await_report(state="current", revision=wrong)
         ready.unlink()
         conditions.until(lambda: "no longer ready" in str(till.listed()))
     till.await_report(state="rejected", revision=good, rejected=wrong)
-    assert (read_lines(process, 4), till.cached()) == (["good", "hangs", "hangs", "good"], "good")
+    assert (read_lines(process, 1), till.cached()) == (["good"], "good")
 
 
 def test_a_program_without_other_values_is_restarted_if_it_stops_being_ready(till):

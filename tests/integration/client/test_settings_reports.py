@@ -108,7 +108,8 @@ def test_a_program_reports_its_start_each_change_a_rejection_and_its_end(system,
         assert await_states(system, folder, "current")[0]["revision"] >= revision  # the coordinator writes too
     rejected = client.put(f"{folder}size", "many")
     (one,) = await_states(system, folder, "rejected")
-    assert (one["revision"], one["rejected"], "size" in one["reason"]) == (revision, rejected, True)
+    assert revision <= one["revision"] < rejected <= one["rejected"]
+    assert "size" in one["reason"]
     client.delete(f"{folder}size")
     await_states(system, folder, "current")
     caplog.clear()
@@ -122,11 +123,13 @@ def test_a_failed_start_and_a_start_from_the_cache_are_rejections(system, client
     client.settings(folder, Pool, cache=tmp_path / "cache").close()
     bad = client.put(f"{folder}size", "many")
     with client.settings(folder, Pool, cache=tmp_path / "cache"):
-        assert [(one["revision"], one["rejected"]) for one in await_states(system, folder, "rejected")] == [(good, bad)]
+        (one,) = await_states(system, folder, "rejected")
+        assert good <= one["revision"] < bad <= one["rejected"]  # the coordinator writes too
     await_states(system, folder)
     with pytest.raises(tiercast.InvalidSettingsError):
         client.settings(folder, Pool)
-    assert [(one["revision"], one["rejected"]) for one in await_states(system, folder, "rejected")] == [(0, bad)]
+    (one,) = await_states(system, folder, "rejected")
+    assert (one["revision"], one["rejected"] >= bad) == (0, True)
 
 
 def test_a_change_is_acknowledged_after_its_callback(system, client, folder):
@@ -150,7 +153,7 @@ def sent(monkeypatch):
 
 
 def errors_reported_with(sent, revision):
-    return conditions.until(lambda: {ack.callback_error for ack in list(sent) if ack.revision == revision})
+    return conditions.until(lambda: {ack.callback_error for ack in list(sent) if ack.revision >= revision})
 
 
 def test_a_failed_callback_is_reported_by_its_type_until_one_succeeds(client, folder, sent):
