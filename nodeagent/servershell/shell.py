@@ -206,17 +206,7 @@ class ServerShell:
             place.layout.run / READERS_FOLDER,
             role_evidence.RoleFiles(place.layout.logs, place.layout.state),
         )
-        self._window = view_socket.LocalViewServer(
-            self._local_view,
-            self._keys,
-            self._writes,
-            self._services.watch,
-            lambda is_crowded: self.driver.act(self.machine.set_socket_crowded(is_crowded)),
-            self._readers,
-        )
-        self._window.find_freeze = lambda: local_view.find_freeze(
-            self.machine.admission, self.machine.content, self.machine.expanded, self._clock.wall()
-        )
+        self._window = self._create_local_socket()
         self._saved_settings = withdrawn_settings.Sweeper(place.layout.root, self.machine)
         self._programs = programs.ProgramRequests(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, self._clock)
@@ -239,6 +229,20 @@ class ServerShell:
         self._stopped = anyio.Event()
         self._orders: dict[names.NodeName, anyio.Lock] = {}
         self._last_signals: dict[names.NodeName, tuple[effects.ProcessId, int]] = {}
+
+    def _create_local_socket(self) -> view_socket.LocalViewServer:
+        server = view_socket.LocalViewServer(
+            self._local_view,
+            self._keys,
+            self._writes,
+            self._services.watch,
+            lambda is_crowded: self.driver.act(self.machine.set_socket_crowded(is_crowded)),
+            self._readers,
+        )
+        server.find_freeze = lambda: local_view.find_freeze(
+            self.machine.admission, self.machine.content, self.machine.expanded, self._clock.wall()
+        )
+        return server
 
     def _create_service_directory(self) -> on_demand.LazyServiceDirectory:
         return on_demand.LazyServiceDirectory(
