@@ -26,6 +26,7 @@ from tiercast.common import limits
 
 FOLDER, OLD, NEW, WALL = "/kv/till/", 1, 2, 1e9
 DAY_S, HORIZON_S, START_TIMEOUT_S, RESTART_S = 86_400.0, 3600.0, 60.0, 1.0
+SIZES = 100, 1000
 KINDS = "role with settings", "kv exec", "library in a role", "library"
 Values = collections.namedtuple("Values", "variables revision")  # noqa: PYI024 tests have no annotations
 VALUES = {revision: Values({"TAX": str(revision)}, revision) for revision in (OLD, NEW)}
@@ -268,20 +269,20 @@ def draw_certain_failure(rng, run_s):
     return rng.choice((Behaviour(rejects=True), Behaviour(hangs=True), crashes, crashes))
 
 
+WRONG = {
+    "certain failures": draw_certain_failure,
+    "later crashes within 120 s": lambda rng, run_s: Behaviour(crashes_after_s=rng.uniform(run_s, 120)),
+    "random crashes with a mean of 60 s": lambda *_: Behaviour(crashes_every_s=60.0),
+}
+
+
 def measure(seeds):
-    """Yield each row of the table in docs/bench.md, with its shares at 100 and at 1,000 sites."""
-    rows = {
-        "good changes that go back": functools.partial(count_returns, seeds),
-        "the same with a stage time of 5 minutes": functools.partial(count_returns, seeds, stage_s=300.0),
-    }
-    for name, draw in {
-        "certain failures that pass": draw_certain_failure,
-        "later crashes within 120 s that pass": lambda rng, run_s: Behaviour(crashes_after_s=rng.uniform(run_s, 120)),
-        "random crashes with a mean of 60 s that pass": lambda *_: Behaviour(crashes_every_s=60.0),
-    }.items():
-        rows[name] = functools.partial(count_passes, seeds, draw_behaviour=draw)
-    for name, count in rows.items():
-        yield name, [count(sites) / len(seeds) for sites in (100, 1000)]
+    """Yield the rows of the table in docs/bench.md, with their shares at 100 and at 1,000 sites."""
+    yield "good changes that go back", [count_returns(seeds, sites) / len(seeds) for sites in SIZES]
+    few = seeds[: len(seeds) // 5]  # long stages take long to simulate
+    yield "the same with a stage time of 5 minutes", [count_returns(few, sites, 300.0) / len(few) for sites in SIZES]
+    for name, draw in WRONG.items():
+        yield f"{name} that pass", [count_passes(seeds, sites, draw) / len(seeds) for sites in SIZES]
 
 
 if __name__ == "__main__":

@@ -104,6 +104,9 @@ class LocalReaders:
         if ack.role and not (sender.is_owner or is_own):
             raise errors.NotAllowedError(f"the role in the report does not run as uid {sender.uid} on this server")
         checked = msgspec.structs.replace(ack, prefix=prefix, host="", pid=sender.pid, role=ack.role if placed else "")
+        entries = self._table.by_folder.get(prefix, {})
+        if (str(sender.uid), prefix, ack.id) not in entries:  # the table must know whether the process replaces another
+            self._forget_ended_processes([key for key, one in entries.items() if one.ack.program == ack.program])
         key = self._table.report(str(sender.uid), checked, now)
         if ack.closed:
             self._known.remove(key)
@@ -126,8 +129,10 @@ class LocalReaders:
         own, expanded = self._server.admission, self._server.expanded
         return iter(() if own is None or expanded is None else expanded.by_server.get(own.name, ()))
 
-    def _forget_ended_processes(self) -> None:
-        for key, process in list(self._known.processes.items()):
+    def _forget_ended_processes(self, keys: list[reader_table.Key] | None = None) -> None:
+        """Check the readers with these keys, or else all."""
+        known = self._known.processes
+        for key, process in [(key, known[key]) for key in (known if keys is None else keys) if key in known]:
             entry, found = self._table.by_folder.get(key[1], {}).get(key), procfs.stat(process.pid)
             if entry is None:
                 self._known.remove(key)

@@ -140,6 +140,14 @@ async def test_the_successor_of_a_killed_process_is_awaited_for_a_while(agent, m
     assert await states(agent) == {}
 
 
+async def test_processes_that_are_killed_between_two_listings_count_as_failures(agent, monkeypatch):
+    own = procfs.stat(os.getpid())
+    for number in range(3):
+        monkeypatch.setattr(procfs, "stat", lambda _pid, at=number: msgspec.structs.replace(own, start_ticks=at))
+        report(agent, id=str(number))
+    assert [len(one.failed_ago_s) for one in (await agent.ask()).listed] == [2]
+
+
 async def test_a_failed_start_is_listed_until_its_role_is_removed(agent):
     agent.place("till", "failed")
     report(agent, role="till", revision=0, rejected=1, closed=True)
