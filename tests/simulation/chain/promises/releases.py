@@ -192,7 +192,7 @@ def missing_fixes(records, now, calm_s=0.0):
                 continue
             tried = (one for one in records.runs if one.role == run.role and fix.number in one.settings.values())
             if any(one.is_jammed for one in tried):
-                records.excuse("P3: falls back to its last good settings", run)
+                records.excuse("P3: falls back to those with which it last worked", run)
             else:
                 yield run, fix
 

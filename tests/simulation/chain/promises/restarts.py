@@ -18,7 +18,7 @@ def check_start(records, run):
         if changes.asking(*question) or changes.undoing(*question):
             continue
         if changes.has_failed(records, run.previous):
-            records.excuse("P3: falls back to its last good settings")
+            records.excuse("P3: falls back to those with which it last worked")
         elif _awaits_later_change(records, run):
             records.excuse("P3: interrupted before it has become ready")
         else:
