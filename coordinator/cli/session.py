@@ -38,7 +38,7 @@ _COLOURS = {
     "converged": "32", "ready": "32", "healthy": "32", "active": "32",
     "applying": "33", "held": "33", "leaving": "33", "pending": "33", "unknown": "33", "running": "33", "reached": "33",
     "offline": "33", "maintenance": "36", "degraded": "33", "changing": "33", "scheduled": "36",
-    "warning": "33", "critical": "31",
+    "warning": "33", "old settings": "33", "critical": "31",
     "stale": "31", "failed": "31", "refused": "31", "reverted": "31", "lost": "31", "stranded": "31",
 }  # fmt: skip
 

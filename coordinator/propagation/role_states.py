@@ -5,12 +5,18 @@ cannot disagree about a role.
 """
 
 import enum
+import re
 
 from coordinator import names, role
 from coordinator.config import long_stops
 from coordinator.propagation.protocol import messages
 from coordinator.support import conditions
 from tiercast.common import limits
+
+POSTPONES_SETTINGS = "it postpones the settings in"
+"""Begins the message of a role that postpones its settings, also if the role's code is that of a warning."""
+REJECTS_SETTINGS = re.compile(r"^the program runs with earlier values|rejects revision \d+ of the settings in ")
+"""Finds a rejection in the message of `program_problem`, as roles and `Local().settings` word it since 0.10.0."""
 
 
 class State(enum.StrEnum):

@@ -413,6 +413,8 @@ class ServerView(msgspec.Struct, frozen=True):
     """The first revision of each renumbered release that the server runs, by application, or under `""` for
     `revision`.
     """
+    old_settings: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Why the server does not use its current settings: a role postpones or rejects them, or its site is invalid."""
 
 
 class LowDisk(msgspec.Struct, frozen=True):
@@ -450,6 +452,8 @@ class SiteView(msgspec.Struct, frozen=True):
     """How many of the ready servers have stored a revision that they may not start yet."""
     not_installed: int = 0
     """The number of servers that have never connected."""
+    old_settings: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Why the site does not use its current settings, as for a server."""
 
 
 class StagedSettings(msgspec.Struct, frozen=True):

@@ -80,6 +80,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         f"{session.clean(status.reason_of(server))}"
     )
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
+    yield from (f"  {'settings:':<10}{session.clean(cause)}" for cause in server.old_settings or ())
     if view.outbox:
         yield f"  {'outbox:':<10}{session.clean(machine_text.outbox(view.outbox, is_current=not view.reason))}"
     if view.untaken:

@@ -11,6 +11,7 @@ from tiercast.api import base, programs, views
 
 HEAD = ("HEALTH", "PROGRESS", "PRESENCE")
 NOT_INSTALLED = "not installed"
+OLD_SETTINGS = "old settings"
 
 
 def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
@@ -27,6 +28,8 @@ def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) ->
 def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tuple[str, str, str]:
     """Return the cells for the columns `HEAD`."""
     health, progress, presence = from_view(view)
+    if progress == conditions.CURRENT and isinstance(view, base.SiteView | base.ServerView) and view.old_settings:
+        progress = OLD_SETTINGS
     is_outdated = health and presence == conditions.OFFLINE
     return f"was {health}" if is_outdated else health, progress, presence.replace("_", " ")
 

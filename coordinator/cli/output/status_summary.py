@@ -77,7 +77,7 @@ def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, ...]]:
 
 
 def _is_ready(site: base.SiteView) -> bool:
-    return condition_text.ready_count(site) == sum(site.counts.values()) and not site.download
+    return condition_text.ready_count(site) == sum(site.counts.values()) and not (site.download or site.old_settings)
 
 
 def _severity_rank(site: base.SiteView) -> int:
@@ -167,6 +167,7 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """
     yield from _omitted_site_lines(view, every=every)
     yield from _pending_restart_lines(view.sites, every=every)
+    yield from _old_settings_lines(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
             f"{name or 'before 0.2.0'} on {wording.count(view.programs[name], 'server')}"
@@ -235,6 +236,13 @@ def _pending_restart_lines(sites: Iterable[base.SiteView], *, every: bool) -> It
             f"{wording.and_more(len(lines) - NAMED, 'offline site')} with a pending restart; see `tiercast status "
             "--not-converged`"
         )
+
+
+def _old_settings_lines(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
+    lines = [f"{site.site}: {'; '.join(site.old_settings)}" for site in sites if site.old_settings]
+    yield from lines if every else lines[:NAMED]
+    if not every and len(lines) > NAMED:
+        yield f"{wording.and_more(len(lines) - NAMED, 'site')} with old settings; see `tiercast status -o wide`"
 
 
 def _format_stage_progress(following: base.NextRevision | None) -> str:

@@ -26,6 +26,7 @@ from coordinator.support import conditions, name_lists
 from tiercast.api import base, views
 
 PAGE = 1_000
+_HARMLESS_CODES = frozenset({role_contract.EARLIER_RUN, role_contract.SETTINGS_POSTPONED})
 READY = "ready"
 LAST = "~"  # sorts after every site name: parked servers have none
 
@@ -167,6 +168,8 @@ def _lists_all_problems(place: _ServerEntry) -> bool:
 
 def _role_state_and_reason(place: _ServerEntry, problem: messages.RoleAck | None) -> tuple[str, str]:
     """Return the state of a role and the reason for that state."""
+    if problem is not None and problem.code == role_contract.SETTINGS_POSTPONED:
+        return _role_state_and_reason(place, None)[0], f"{problem.code}: {problem.detail}"
     if problem is not None:
         return role_states.from_ack(
             problem
@@ -408,7 +411,7 @@ def _reports_problems(facts: convergence.Facts) -> bool:
 
 
 def _is_deviation(reported: messages.RoleAck) -> bool:
-    return reported.level is not messages.Level.READY or reported.code != role_contract.EARLIER_RUN
+    return reported.level is not messages.Level.READY or reported.code not in _HARMLESS_CODES
 
 
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:

@@ -32,7 +32,7 @@ from coordinator.mic.restarts import pending, restart_status
 from coordinator.mic.servers import unplaced
 from coordinator.mic.settings.staged import requests as staged_requests
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
-from coordinator.mic.views import histories, machines
+from coordinator.mic.views import histories, machines, old_settings
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import by_application, messages, objects
 from coordinator.support import conditions, name_lists, states
@@ -475,6 +475,7 @@ def _site_view(
         ready=len(ready),
         waiting=sum(observed.facts[server].sync is convergence.Sync.HELD for server in ready),
         not_installed=sum(condition.presence == conditions.NOT_INSTALLED for condition in each.values()),
+        old_settings=old_settings.explain(ctx, site, servers) or msgspec.UNSET,
     )
 
 
@@ -536,6 +537,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         **health.server_condition(ctx, server)._asdict(),
         application_revisions={name: str(version) for name, version in later.items()} or msgspec.UNSET,
         release_names=(ack and release_names.of_versions(ctx, {"": ack.version, **later})) or msgspec.UNSET,
+        old_settings=old_settings.explain(ctx, target.site, [server]) or msgspec.UNSET,
     )
 
 

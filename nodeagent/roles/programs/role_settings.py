@@ -8,7 +8,7 @@ Invariants:
   return from values that fail.
   A freeze also lets the program leave the values of a staged change that has gone back.
 - A failure counts against the role's parameters only if no other values are left to try.
-- The role's status names the folder. Only the acknowledgement, which the folder's readers see, has the reason.
+- The role's status names the folder. Only the acknowledgement, which the folder's readers see, quotes the program.
 """
 
 import contextlib
@@ -24,6 +24,7 @@ import msgspec
 
 from coordinator import role
 from coordinator.host import settings_fallback, settings_turns, settings_variables
+from coordinator.propagation import role_states
 from coordinator.support import masking
 from nodeagent.roles import durations
 from nodeagent.roles.programs import program, readiness, settings_feed
@@ -38,6 +39,7 @@ ASK_AGAIN_S = 2.0  # while a restart is postponed, as for a release
 SAVE_AGAIN_S = 10.0
 LAST_REPORT_S = 0.5
 BATCH_S = limits.CRASH_WINDOW_S / 2  # an exit with status 0 after this time is intended, as for the supervisor
+_CHECK_OUTPUT = " (restart_when: "
 
 
 class Values(NamedTuple):
@@ -219,12 +221,19 @@ class RoleSettings:
             warning = f"it cannot use the settings in {prefix}: {self._describe_problem()}"
         elif self._save_problem:
             detail = f"cannot save the last good settings from {prefix}: {self._save_problem}"
-            return _report(role.Health.HEALTHY, role.PROGRAM_PROBLEM, detail)
+            return self._add_postponement(_report(role.Health.HEALTHY, role.PROGRAM_PROBLEM, detail))
         else:
-            return report
+            return self._add_postponement(report)
         return _report(
             role.Health.HEALTHY, role.PROGRAM_PROBLEM, f"the program runs with earlier values, because {warning}"
         )
+
+    def _add_postponement(self, report: role.Report) -> role.Report:
+        """A warning keeps its code. The output of `restart_when` is left out, because it can quote a value."""
+        if not (cause := self._postponed.partition(_CHECK_OUTPUT)[0]):
+            return report
+        parts = f"{role_states.POSTPONES_SETTINGS} {self._feed.prefix}: {cause}", report.detail
+        return _report(report.health, report.code or role.SETTINGS_POSTPONED, "; ".join(filter(None, parts)))
 
     def _describe_problem(self) -> str:
         if self._invalid and self._latest is not None and not self._is_withdrawn:
@@ -348,7 +357,7 @@ class RoleSettings:
         if self._now() >= self._busy_since + durations.seconds(check.give_up):
             return ""
         cause = masking.masker_for_log(self._context.log_path).mask_text(await self._control.postpones_restart())
-        return cause and f"the program is busy, and may wait for up to {check.give_up} (restart_when: {cause})"
+        return cause and f"the program is busy, and may wait for up to {check.give_up}{_CHECK_OUTPUT}{cause})"
 
     async def _save(self) -> None:
         values, before, is_provisional = (

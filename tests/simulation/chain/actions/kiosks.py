@@ -243,10 +243,16 @@ def expect_kiosk_turns(world, down, tried):
 
 @registry.action(weight=0, state=("current",), warns=(0,))
 def expect_kiosk_report(world, state, warns):
-    """For stories: what `kv readers` says about the kiosks, and whether `status` has a warning about the folder."""
+    """For stories: what `kv readers` says about the kiosks, and whether `status` agrees and has a warning."""
     listed = world.tiercast("kv", "readers", FOLDER, "-o", "json").json()["readers"]
     states = {"postponed" if one.get("postponed") else one["state"] for one in listed}
-    problems = world.tiercast("status", "-o", "json", quiet=True).json()["problems"]
+    status = world.tiercast("status", "-o", "json", quiet=True).json()
+    problems, causes = status["problems"], [one for site in status["sites"] for one in site.get("old_settings", ())]
+    word = {"postponed": f"postpones the settings in /kv/{FOLDER}: the ", "rejected": "has rejected"}.get(state)
+    if (word and not any(word in one for one in causes)) or (state == "current" and causes):
+        raise BrokenPromiseError("story", f"the kiosks should be {state}, but the status says {causes}")
+    if any("restart_when" in one for one in causes):
+        raise BrokenPromiseError("story", f"the status quotes the output of a check: {causes}")
     has_warning = any(FOLDER in str(one) and one["kind"] == "role" for one in problems)
     if states != {state} or has_warning != bool(warns):
         raise BrokenPromiseError("story", f"the kiosks are {states}, and the problems are {problems}")

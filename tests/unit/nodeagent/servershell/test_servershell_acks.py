@@ -71,3 +71,18 @@ def test_an_adopted_node_that_cannot_read_its_parameters_is_replaced_once(adopte
         spawned = workers.handle_event(events.NodeExited(name, effects.Exit(running_workers.RUNS, 0)), 3.0)
         assert isinstance(spawned[-1], events.SpawnNode)
         assert one.process.state is machine.State.STARTING
+
+
+def test_postponed_settings_are_listed_but_change_nothing_else_about_the_server() -> None:
+    workers = running_workers.running()
+    first, second, *_ = roles(workers)
+    postponing = (messages.Level.READY, messages.Outcome.OK, role.SETTINGS_POSTPONED, "a sale", "healthy")
+    verdict = verdict_after_acks(workers, **{first: postponing})
+    assert (verdict.level, verdict.code, verdict.detail) == (messages.Level.READY, "", "")
+    assert [one.role for one in verdict.roles] == [first]
+    starting = (messages.Level.APPLIED, messages.Outcome.OK, "starting", "", "progressing")
+    during_release = verdict_after_acks(workers, **{second: starting})
+    assert verdict_after_acks(workers, **{first: postponing, second: starting}) == during_release
+    ill = (messages.Level.APPLIED, messages.Outcome.OK, "probe_failed", "no answer", "degraded")
+    verdict = verdict_after_acks(workers, **{first: postponing, second: ill})
+    assert (verdict.code, [one.role for one in verdict.roles]) == ("probe_failed", [second, first])
