@@ -216,3 +216,5 @@ class Readers(msgspec.Struct, frozen=True, kw_only=True):
     """The programs at those sites, which count in no other state."""
     staged: tuple[staged_changes.Change, ...] | msgspec.UnsetType = msgspec.UNSET
     """The staged changes that are running or have a problem, in the folders that the caller may read as a whole."""
+    folders: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """With `site`, the folders under the prefix that are published to that site, in sorted order."""

@@ -29,11 +29,12 @@ export function watchFleet(selector, changed) {
     const key = server.id || server.server;
     const known = servers.get(key);
     server.application_revisions ??= {}; // replaces the known ones once the applications run the same revision
+    server.old_settings ??= [];
     const since = server.since_s === null ? null : Date.now() - server.since_s * 1000;
     if (!known || known.site !== server.site || String(known.roles) !== String(server.roles)) {
       servers.set(key, { ...server, since });
       changed(null);
-    } else if (["sync", "linked", "revision", "reason", "health", "progress", "presence", "application_revisions"].some((name) => JSON.stringify(known[name]) !== JSON.stringify(server[name]))) changed(Object.assign(known, server, { since }));
+    } else if (["sync", "linked", "revision", "reason", "health", "progress", "presence", "application_revisions", "old_settings"].some((name) => JSON.stringify(known[name]) !== JSON.stringify(server[name]))) changed(Object.assign(known, server, { since }));
     return key;
   };
   const takeBySite = (known, page, values = {}) => {

@@ -51,8 +51,9 @@ export async function keys(main, { query, who }) {
   const [search, isWritable] = [textInput({ value: prefix }), mayWrite(who, prefix)];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
   const [shortValues, hasChanged] = [shortValuesChoice(who, tried(alert, draw)), changeDetector()];
-  const [settings, readers, sites, listCard] = [settingsCard(prefix, isWritable, alert, draw), readersCard(prefix), sitesCard(prefix), card("", list)];
-  let [pageCount, latest, rows, schema, version] = [1, 0, new Map(), null, ""];
+  const [settings, readers, listCard] = [settingsCard(prefix, isWritable, alert, draw), readersCard(prefix, isWritable, alert, () => draw().then(() => loadCards(Date.now()))), card("", list)];
+  const sites = sitesCard(prefix, query.get("site") ?? "", (found) => settings.draw(schema, ownValues = found));
+  let [pageCount, latest, rows, schema, version, ownValues] = [1, 0, new Map(), null, "", new Map()];
 
   const nameInFolder = (key) => visible(key.slice(prefix.lastIndexOf("/") + 1) || key);
   const folderRow = (folder) => ({ cells: [h("a", { href: address(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
@@ -77,7 +78,7 @@ export async function keys(main, { query, who }) {
       after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
     }
     if (request !== latest) return;
-    settings.draw(schema = view);
+    settings.draw(schema = view, ownValues);
     version = [...items, ...schema?.settings.map(({ item }) => item) ?? []].map((item) => item?.mod_revision).join();
     const described = new Set(schema?.settings.map(({ key }) => key));
     const entries = [...folders, ...items.filter(({ key }) => !described.has(key))];
@@ -93,12 +94,12 @@ export async function keys(main, { query, who }) {
       omitted > 0 && h("p", { class: "warn" }, `The list omits ${count(omitted, "folder")}. Enter a longer prefix to find them.`),
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
-  const loadCards = () => Promise.all([readers.load(schema, version), sites.load(schema, version)]);
+  const loadCards = (mark = version) => Promise.all([readers.load(schema, mark), sites.load(schema, mark)]); // an abort changes no key
   await draw();
   loadCards();
   const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
   show(main, folderHeading("Keys", "keys", shortName(prefix)),
     h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open"), h("label", {}, shortValues, " Show short values")),
-    alert, readers.element, settings.element, sites.element, listCard, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
+    alert, query.get("site") ? [sites.element, readers.element, settings.element] : [readers.element, settings.element, sites.element], listCard, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
   return keepCurrent(main, () => draw().then(loadCards));
 }

@@ -108,10 +108,12 @@ function siteCard({ sites }) {
 }
 
 function notices(state) {
+  const outdated = state.sites.filter((site) => site.old_settings);
   return [
     live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
     state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
+    outdated.length > 0 && banner("warn", `${count(outdated.length, "site")} with old settings`, outdated.slice(0, SITES).map((site) => [link("site", site.site), `: ${site.old_settings.join("; ")}`])),
     state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
   ];
 }

@@ -40,7 +40,7 @@ function description(described, past, who) {
   const roles = nodes.length ? nodes.flatMap((node) => node.roles) : lastRoles;
   const trail = [["Servers", "#/servers"], server.site && [server.site, `#/site/${encodeURIComponent(server.site)}`]].filter(Boolean);
   return [
-    heading(server.server, { trail, state: badge(stateOf(server)) }), situation(described, roles),
+    heading(server.server, { trail, state: badge(stateOf(server)) }), situation(described, roles), server.old_settings && banner("warn", "This server has old settings", server.old_settings),
     card("", facts([
       ["Running revision", revisionsByApplication(server)],
       ["Accepted revision", described.accepted], ["Active revision", live.state && `r${live.state.version[1]}`],

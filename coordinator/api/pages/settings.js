@@ -12,11 +12,11 @@ const quiet = (text) => h("span", { class: "quiet" }, text);
 const code = (text) => (text ? h("code", { class: "short" }, visible(text)) : quiet("Empty"));
 
 // A switch or a list. It displays the stored value again until `change` has succeeded and the row is replaced.
-function chooser(name, { type, choices, choice, default: fallback }, change) {
+function chooser(name, { type, choices, choice, default: fallback }, change, unset) {
   const [shown, properties] = [choice ?? fallback, { "aria-label": name, disabled: !change }];
   if (type === "boolean" && choices.length === 2 && shown !== null) {
     const toggle = (event) => { event.preventDefault(); change(String(shown !== "true")); };
-    return h("label", {}, h("input", { ...properties, type: "checkbox", role: "switch", checked: shown === "true", onclick: toggle }), choice ?? quiet("Unset"));
+    return h("label", {}, h("input", { ...properties, type: "checkbox", role: "switch", checked: shown === "true", onclick: toggle }), choice ?? quiet(unset));
   }
   const first = choice === null ? 1 : 0;
   const choose = ({ target }) => {
@@ -24,16 +24,16 @@ function chooser(name, { type, choices, choice, default: fallback }, change) {
     target.selectedIndex = Math.max(0, choices.indexOf(choice));
     change(value);
   };
-  return h("select", { ...properties, onchange: choose }, choice === null && h("option", { disabled: true, selected: true }, "Unset"),
+  return h("select", { ...properties, onchange: choose }, choice === null && h("option", { disabled: true, selected: true }, unset),
     choices.map((one) => h("option", { selected: one === choice }, visible(one) || '""')));
 }
 
-// `reload` reads the folder again, and then calls `draw` with its schema.
+// `reload` reads the folder again, and then calls `draw` with its schema, and with a text for each key that sites set.
 export function settingsCard(prefix, isWritable, alert, reload) {
   const element = h("div", {});
   let [rows, drawn] = [new Map(), ""];
 
-  function row(setting, isOwned) {
+  function row(setting, isOwned, bySite) {
     const { key, item, choices, choice } = setting;
     const [name, isStorable] = [visible(key.slice(prefix.length)), !(isOwned && setting.is_secret)];
     const button = (text, act, kind) => h("button", { class: kind, "aria-label": `${text} ${key}`, onclick: tried(alert, act) }, text);
@@ -42,19 +42,20 @@ export function settingsCard(prefix, isWritable, alert, reload) {
       if (!await changeKey(key, item?.mod_revision ?? 0, { op: "put", value, lease: item?.lease })) throw { detail: "Somebody else has changed the key, so nothing was saved", hint: "Check the current value first." };
     }, reload);
     const hasChooser = choices.length > 0 && (!item || (choice !== null && !item.is_secret));
-    const unset = () => quiet(!isStorable ? "From a secret or the environment" : setting.type.includes("object") ? "Unset, or in its subfolder" : "Unset");
+    const unset = () => quiet(!isStorable ? "From a secret or the environment" : bySite ?? (setting.type.includes("object") ? "Unset, or in its subfolder" : "Unset"));
     const edit = Object.assign(linkButton(item ? "Edit" : "Set", `${keyAddress(key)}?${item ? "edit" : "add"}`), { ariaLabel: `${item ? "Edit" : "Set"} ${key}` });
     return [h("div", { class: "setting" }, h(isStorable ? "a" : "span", { href: isStorable && keyAddress(key) }, h("code", {}, name)), setting.description && h("small", {}, setting.description)),
       setting.type, setting.default === null ? setting.is_required && "Required" : code(setting.default),
-      hasChooser ? chooser(name, setting, isWritable && change) : item ? valueCell(item, button) : unset(),
+      hasChooser ? chooser(name, setting, isWritable && change, bySite ?? "Unset") : item ? valueCell(item, button) : unset(),
       isWritable && isStorable && buttons(!hasChooser && edit, item && button("Delete", () => deleteKey(key, item.mod_revision).finally(reload), "danger"))];
   }
 
-  function draw(schema) {
+  function draw(schema, ownValues) {
     const settings = (schema?.settings ?? []).toSorted((a, b) => !a.item - !b.item);
-    const identities = settings.map((one) => JSON.stringify([schema.is_owned, one], (field, value) => (field === "left_s" ? 0 : value)));
+    const bySite = ({ key, item }) => (item ? null : ownValues.get(key) ?? [...ownValues].find(([name]) => name.startsWith(`${key}/`))?.[1]);
+    const identities = settings.map((one) => JSON.stringify([schema.is_owned, one, bySite(one)], (field, value) => (field === "left_s" ? 0 : value)));
     if (drawn === (drawn = identities.join())) return;
-    rows = new Map(settings.map((one, index) => [identities[index], rows.get(identities[index]) ?? row(one, schema.is_owned)])); // an unchanged key keeps its displayed value
+    rows = new Map(settings.map((one, index) => [identities[index], rows.get(identities[index]) ?? row(one, schema.is_owned, bySite(one))])); // an unchanged key keeps its displayed value
     redrawn(element, rows.size > 0 && card(["Settings", h("span", { class: "label" }, schema.is_owned ? "Owned folder" : "Schema in the document")],
       table("Settings", ["Name", "Type", "Default", "Value", ""], [...rows.values()])));
   }

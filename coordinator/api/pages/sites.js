@@ -1,7 +1,7 @@
 // The Sites page, which has a tile for each site, and the page of one site.
 
 import { CFG, get } from "./api.js";
-import { card, empty, facts, filters, heading, linkButton, textInput, trouble } from "./components.js";
+import { banner, card, empty, facts, filters, heading, linkButton, textInput, trouble } from "./components.js";
 import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
 import { failureBanner } from "./failures.js";
@@ -11,6 +11,7 @@ import { live } from "./live.js";
 import { roleList } from "./roles.js";
 import { selectionOf } from "./selection.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
+import { siteSettings } from "./site_settings.js";
 import { compareNames } from "./table.js";
 import { badge, count, isReady, labelChips, lasting, listing, look, revisionsOf, severity, windowTime, worst } from "./words.js";
 
@@ -25,6 +26,7 @@ function summary(name, servers) {
     state: worst(servers.map(stateOf)),
     ready: `${servers.filter(isReady).length}/${servers.length}`,
     revisions: listing([...new Set(servers.flatMap(revisionsOf))].sort(compareNames), undefined, 2),
+    oldSettings: [...new Set(servers.flatMap((server) => server.old_settings))],
     contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Not installed",
   };
 }
@@ -32,13 +34,14 @@ function summary(name, servers) {
 const windowState = ({ is_open: isOpen, opens, timezone }) => (isOpen ? "open now" : ["closed until ", windowTime(opens, timezone)]);
 const windowFact = (window) => window && [window.periods, window.is_open && ` ${window.timezone}`, ", ", windowState(window)];
 
-function tile({ name, state, ready, revisions, contact }, labels, { releases = [], window: usual, pending_window: pending, owes = "" } = {}, selection) {
+function tile({ name, state, ready, revisions, contact, oldSettings }, labels, { releases = [], window: usual, pending_window: pending, owes = "" } = {}, selection) {
   const window = pending ?? usual;
   const { shape, tone, label } = look(state);
   return h("li", {}, selection?.box(name), h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
     h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${ready}`, h("small", {}, revisions && `${revisions} · `, contact),
     releases.length > 0 && h("small", { class: "values" }, listing(releases, releases.length, 2)),
     window && h("small", {}, "Window ", windowState(window)), owes && h("small", { title: owes }, "Restart pending"),
+    oldSettings.length > 0 && h("small", { class: "warn", title: oldSettings.join("\n") }, "Old settings"),
     labels && h("small", { class: "labels" }, labelChips(labels, TILE_LABELS))));
 }
 
@@ -54,7 +57,7 @@ export function sites(main, { query, who }) {
   const draw = perFrame(() => {
     const all = [...bySite(fleet.servers())].map(([name, servers]) => summary(name, servers));
     matching = all.filter((entry) => hasState(entry.state, state.value) && entry.name.toLowerCase().includes(text.value.trim().toLowerCase()))
-      .sort((a, b) => severity(a.state) - severity(b.state) || compareNames(a.name, b.name));
+      .sort((a, b) => severity(a.state) - severity(b.state) || !a.oldSettings.length - !b.oldSettings.length || compareNames(a.name, b.name));
     if (fleet.loaded) show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "site"));
     refresh(states, [...Map.groupBy(matching, (entry) => entry.state)].map(([name, members]) => badge(name, `${members.length.toLocaleString("en")} ${look(name).label}`)));
     refresh(grid, fleet.problem && trouble(fleet.problem),
@@ -80,7 +83,7 @@ export function sites(main, { query, who }) {
 export function site(main, { about: [name = ""], who }) {
   const [top, history] = [h("div", {}), h("div", {})];
   const list = serverTable(empty("This site has no servers", "Check the name, or add servers to the site in the document."), { withSite: false });
-  const roles = roleList({ site: name }, who);
+  const [roles, settings] = [roleList({ site: name }, who), siteSettings(name, who)];
   let past = [];
 
   const draw = perFrame(() => {
@@ -88,7 +91,7 @@ export function site(main, { about: [name = ""], who }) {
     const [about, labels] = [servers.length > 0 && summary(name, servers), fleet.siteLabels.get(name)];
     const { releases = [], window, pending_window: pending, owes = "" } = fleet.siteDetails.get(name) ?? {};
     refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
-      fleet.problem && trouble(fleet.problem), failureBanner(servers),
+      fleet.problem && trouble(fleet.problem), failureBanner(servers), about && about.oldSettings.length > 0 && banner("warn", "This site has old settings", about.oldSettings),
       about && card("", facts([["Ready servers", about.ready], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
         ["Maintenance window", windowFact(window)], ["Pending restart", owes], ["Window of the pending restart", pending?.periods !== window?.periods && windowFact(pending)], ["Labels", labels && labelChips(labels)]])));
     if (fleet.loaded) list.draw(servers);
@@ -96,7 +99,7 @@ export function site(main, { about: [name = ""], who }) {
   });
   const fleet = watchFleet({ site: name }, draw);
   if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
-  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
+  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), settings.element, history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
   draw();
-  return () => { fleet.stop(); roles.stop(); draw.cancel(); };
+  return () => { fleet.stop(); roles.stop(); settings.stop(); draw.cancel(); };
 }

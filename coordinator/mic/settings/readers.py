@@ -144,6 +144,7 @@ async def list_readers(
         overflow=summary.overflow or ctx.component(Reports).table.has_overflow(prefix),
         invalid_sites=invalid,
         staged=_staged_changes(access, prefix) or msgspec.UNSET,
+        folders=site_readers.list_folders(ctx, request.site, prefix.encode()) if request.site else msgspec.UNSET,
         **counts,
     )
 

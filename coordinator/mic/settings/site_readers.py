@@ -1,4 +1,4 @@
-"""Finds the readers of a folder that do not get the values which its sections give their site."""
+"""Finds the folders of a site, and the readers that do not get the values which the sections give their site."""
 
 import msgspec
 
@@ -21,6 +21,16 @@ def misses_own_values(ctx: context.RequestContext, ack: readers.Ack) -> bool:
         for folder in owned.sections
         if owned_folders.overlap(folder, prefix)
     )
+
+
+def list_folders(ctx: context.RequestContext, site: str, prefix: bytes) -> tuple[str, ...]:
+    """Return the owned folders under a prefix that a site gets, and the published folders that contain none."""
+    if ctx.kv is None or ctx.kv.publisher is None:
+        return ()
+    published = ctx.kv.publisher.sites().get(names.SiteName(site), ())
+    owned = [one for one in ctx.kv.owned.prefixes if one.startswith(published)]
+    others = [one for one in published if one.endswith(b"/") and not any(own.startswith(one) for own in owned)]
+    return tuple(sorted(one.decode() for one in (*owned, *others) if one.startswith(prefix)))
 
 
 async def find_invalid_sites(

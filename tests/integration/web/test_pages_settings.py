@@ -194,6 +194,7 @@ async def test_a_folder_with_sections_shows_where_it_differs_and_the_values_of_o
         base.Verb.KV_TXN, kv.Txn(folder=guard, schema=kv.SchemaChange(prefix="till/", text=text), sections=change)
     )
     await keys.person.go("keys?folder=till/")
+    await expect(cells(keys, "banner").nth(3)).to_have_text("Set at 1 of 2 sites")
     await expect(cells(keys, "banner", "by site")).to_have_text(["banner", "Show", "site:b001", "b001"])
     await keys.page.get_by_role("combobox", name="Site").select_option("b001")
     await expect(cells(keys, "tax", "by site")).to_have_text(["tax", "21", "Base", "b001"])
@@ -203,8 +204,20 @@ async def test_a_folder_with_sections_shows_where_it_differs_and_the_values_of_o
     await keys.expect("This is the base value")
 
 
+async def test_a_site_lists_its_folders_and_programs_and_links_to_its_values(keys):
+    ack = readers.Ack(prefix="till/", id="1", host="h", program="till", site="hq", postponed=HOSTILE)
+    await keys.call(base.Verb.KV_ACK, ack)
+    await keys.person.go("site/hq")
+    await expect(keys.page.locator("h3 code")).to_have_text(["legacy/part/", "shop/", "till/"])
+    await expect(cells(keys, "till", "Programs that read till/")).to_contain_text(["waiting", f"Postponed: {HOSTILE}"])
+    assert await keys.person.violations() == []
+    await keys.page.get_by_role("link", name="Show the site's values in till/").click()
+    await expect(cells(keys, "tax", "by site")).to_have_text(["tax", "21", "Base", "hq"])
+
+
 async def test_a_folder_shows_its_staged_change_and_why_it_went_back(keys):
-    change = {"prefix": "/kv/shop/", "author": "ci", "stage": 1, "stages": [{"selector": "1"}, {"selector": "rest"}]}
+    stages = [{"selector": "1", "sites": ["b001"]}, {"selector": "rest", "sites": ["b002", "b003"]}]
+    change = {"prefix": "/kv/shop/", "id": "c1", "author": "ci", "stage": 1, "stages": stages, "is_delivered": True}
 
     async def add_change(route):
         await route.fulfill(json=await (await route.fetch()).json() | {"staged": [change]})
@@ -214,6 +227,12 @@ async def test_a_folder_shows_its_staged_change_and_why_it_went_back(keys):
         change |= {"state": "running", "waits_for": "till on b001-a"}
         await keys.person.go("keys?folder=shop/")
         await keys.expect("The staged change by ci is in stage 1 of 2It waits for till on b001-a.")
+        await keys.expect("Sites1 of 3 have the candidate")
+        await keys.click("Abort")
+        async with keys.page.expect_request("**/kv/abort") as request:
+            await keys.click("Abort")
+        assert (await request.value).post_data_json == {"prefix": "/kv/shop/", "id": "c1"}
+        await keys.expect("The change had already ended, so nothing was aborted")
         change |= {"state": "went_back", "cause": "rejected by till on b001-a", "reason": HOSTILE}
         await keys.page.reload()
         await keys.expect(f"went back in stage 1 of 2rejected by till on b001-a: {HOSTILE}")
