@@ -21,7 +21,7 @@ function folderSection(site, folder, readers, listed) {
 // The card appears only if the site has a folder that the user may read.
 export function siteSettings(site, who) {
   const element = h("div", {});
-  if (who.limited) return { element, stop: () => null }; // an account that is limited to sites reads no keys
+  if (who.limited || who.onlyDeploys) return { element, stop: () => null }; // these accounts read no keys
   async function draw() {
     const listed = await get(`${KV}/readers`, { prefix: who.central ? "/kv/" : `@${who.domain}/`, site });
     const published = listed.folders ?? [];
