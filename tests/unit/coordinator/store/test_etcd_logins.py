@@ -55,6 +55,8 @@ class Member:
         if headers.get("Authorization") != etcd.token:
             return "invalid auth token" if "Authorization" in headers else "user name is empty"
         guard = messages.Item(value=messages.encode(keys.Guard(keys.FORMAT, "c1", "root")))
+        if path == messages.RANGE:
+            return messages.Range(header=messages.Header(cluster_id=7), kvs=(guard,))
         ranges = (messages.OperationResponse(messages.Range(kvs=(guard,))),) * 2
         return messages.Txn(messages.Header(cluster_id=7), succeeded=True, responses=ranges)
 
