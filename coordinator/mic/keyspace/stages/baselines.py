@@ -22,9 +22,13 @@ class Condition(enum.Enum):
     OFFLINE = "offline"
     UNHEALTHY = "not healthy"
     UNREPORTED = "without a reporting program"
-    IMPAIRED = "impaired"
-    """Programs reject the previous values, or all of them restart often. The site can still show that a fix works."""
+    REJECTING = "rejecting"
+    RESTLESS = "restarted twice in the last ten minutes"
     READY = "ready"
+
+
+IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS
+"""Such a site can still show that a fix works."""
 
 
 class Baseline(NamedTuple):
@@ -75,7 +79,8 @@ def take(
         Condition.UNHEALTHY: {one.site for one in unwell if one.state not in observations.REJECTIONS}
         | {one.site for one in silent if seen.identify_program(one) not in witnesses},
         Condition.UNREPORTED: differences.keys() - {one.site for one in witnesses.values()},
-        Condition.IMPAIRED: {one.site for one in unwell} | (differences.keys() - steady),
+        Condition.REJECTING: {one.site for one in unwell},
+        Condition.RESTLESS: differences.keys() - steady,
     }
     return Baseline(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],

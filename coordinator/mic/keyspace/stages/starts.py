@@ -17,7 +17,7 @@ from coordinator.mic.keyspace.stages import baselines, observations, record, sel
 from tiercast.common import wording
 
 SETTLE_S: Final = 35.0  # for the programs to confirm the previous values; after a failover, they need 30 s
-_READY, _IMPAIRED = baselines.Condition.READY, baselines.Condition.IMPAIRED
+_READY: Final = baselines.Condition.READY
 
 
 class StageStart:
@@ -39,7 +39,7 @@ class StageStart:
             return earlier
         failed_changes = baselines.find_failed_changes(change.earlier, wall)
         baseline = baselines.take(seen, change.prefix, self._differences, failed_changes)
-        ready = (change.stage > 1 and baseline.sites(_READY)) or baseline.sites(_READY, _IMPAIRED)
+        ready = (change.stage > 1 and baseline.sites(_READY)) or baseline.sites(_READY, *baselines.IMPAIRED)
         unready, waited_s = set() if change.is_in_last_stage else self._differences.keys() - ready, now - self._began_at
         is_blocked = bool(unready) and (change.stage == 1 or not ready)
         if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):

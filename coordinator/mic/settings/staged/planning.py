@@ -18,7 +18,7 @@ from tiercast.api import staged_changes
 from tiercast.common import wording
 
 SURVEY_S: Final = 15.0  # for programs that are just taking the previous change, and for a restarted agent
-_READY, _IMPAIRED = baselines.Condition.READY, baselines.Condition.IMPAIRED
+_READY, _REJECTING = baselines.Condition.READY, baselines.Condition.REJECTING
 
 
 async def add_stages(
@@ -37,7 +37,8 @@ async def add_stages(
         matches.get(site, set()).update(rollout_settings.matching_stages(server, site, labels))
     selection.choose(selectors, matches, {}, ())  # reports a typo before any server is asked
     conditions = await _find_conditions(ctx, outcome, differences) if has_early_stage and differences else {}
-    ready, impaired = ({site for site, own in conditions.items() if own is one} for one in (_READY, _IMPAIRED))
+    ready = {site for site, one in conditions.items() if one is _READY}
+    impaired = {site for site, one in conditions.items() if one in baselines.IMPAIRED}
     if conditions and not (ready or impaired):
         raise errors.RefusedError(
             f"no site whose values change can try the change first ({_describe(conditions)})",
@@ -52,6 +53,14 @@ async def add_stages(
             raise errors.RefusedError(text, hint="nothing was written; wait for these sites, or name other pilots")
         replacement = f"{wording.listing(stages[0].added)} will try it instead"
         warnings.append(f"{text}; {replacement if stages[0].selector == selector else 'the stage is skipped'}")
+    first = stages[0]
+    if (
+        first.added
+        and not first.selector[0].isdigit()
+        and not any(first.selector in matches[one] for one in differences)
+    ):
+        added = wording.listing(first.added)
+        warnings.append(f"the change affects no site of the stage {first.selector}; {added} will try it")
     left = _group({one: conditions[one] for one in stages[-1].sites if conditions and one not in (ready or impaired)})
     if untried := await anyio.to_thread.run_sync(selection.find_untried, stages, differences):
         left["with values that no earlier stage tries"] = untried
@@ -78,7 +87,7 @@ async def _find_conditions(
 def _group(conditions: Mapping[str, baselines.Condition]) -> dict[str, tuple[str, ...]]:
     groups = collections.defaultdict(list)
     for site, one in sorted(conditions.items()):
-        groups[(baselines.Condition.UNHEALTHY if one is _IMPAIRED else one).value].append(site)
+        groups[(baselines.Condition.UNHEALTHY if one is _REJECTING else one).value].append(site)
     return {cause: tuple(sites) for cause, sites in groups.items()}
 
 

@@ -124,6 +124,11 @@ async def test_a_replaced_pilot_is_named_and_require_pilot_writes_nothing(world)
     assert (await world.kv_apply(HELLO, SECTIONS, *STAGES, "--require-pilot")).exit == 0
 
 
+async def test_a_pilot_that_the_change_does_not_affect_is_replaced_with_a_warning(world):
+    done = await world.kv_apply(BASE, SECTIONS.replace("20", "21"), *STAGES, "--require-pilot", "--dry-run")
+    assert (done.exit, "affects no site of the stage site:b1; b3 will try it" in done.stderr) == (0, True)
+
+
 async def test_a_reader_sees_the_stages_and_can_neither_start_nor_abort(world):
     world.offline, world.user = {"b1"}, await world.account("ci", "kv:/kv/till/:r")
     done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run", "-o", "json")

@@ -264,8 +264,8 @@ def test_a_new_pod_of_a_confirming_program_has_a_veto_unlike_a_broken_pod_or_ano
         ((TILL, changed(ROLE, state="silent")), {}, "UNHEALTHY"),
         ((changed(ROLE, state="unknown"),), {}, "UNREPORTED"),
         ((changed(ROLE, prefix=f"{FOLDER}printer/"),), {}, "UNREPORTED"),
-        ((TILL, changed(ROLE, state="rejected")), {}, "IMPAIRED"),
-        ((changed(ROLE, failed_ago_s=(9.0, 3.0)),), {}, "IMPAIRED"),
+        ((TILL, changed(ROLE, state="rejected")), {}, "REJECTING"),
+        ((changed(ROLE, failed_ago_s=(9.0, 3.0)),), {}, "RESTLESS"),
     ],
 )
 def test_each_site_has_one_condition(programs, servers, condition):
