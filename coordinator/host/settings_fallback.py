@@ -10,7 +10,7 @@ Invariants:
 - Values are saved only after the program has been ready with them for `PROBATION_S`, unless no others are saved.
 - The newest values are rejected at their second failure or at a missed start timeout, and only until the older ones
   fail too. From then on, and after a clean exit, a rejection needs a run of older values that outlasts the failure.
-- If the folder returns to the good values from before a change, the values of that change are withdrawn. They are not
+- Values are withdrawn once newer values return anything that they have changed to its earlier good value. They are not
   saved, and no start takes them, unless they become the newest values again.
 - Rejected values are tried again after growing delays, because the failure may have had another cause.
 """
@@ -37,6 +37,10 @@ class Values(Protocol):
     @property
     def variables(self) -> Mapping[str, str]:
         """What the program receives. Values with equal variables need no restart."""
+
+    @property
+    def keys(self) -> Mapping[str, str | None]:
+        """The keys of the folder, which one JSON variable may hold together."""
 
 
 V = TypeVar("V", bound=Values)
@@ -286,13 +290,14 @@ class Fallback(Generic[V]):
         self._retries += 1
 
     def _withdraw_change(self, values: V, now: float) -> None:
-        """If the folder has returned to good values, forget those that have come after them."""
-        if self.previous is not None and now < self.previous.until and _same(values, self.previous.values):
-            self.saved, self.is_saved_stable, self.previous = values, True, None
-        if self.is_saved_stable and _same(values, self.saved):
-            self._replaced, self._is_run_withdrawn = None, True
-        elif _same(values, self._replaced):
+        """Forget the values whose change `values` take back, whatever else has been written since."""
+        previous = self.previous
+        if previous is not None and now < previous.until and _takes_back(values, self.saved, previous.values):
+            self.saved, self.is_saved_stable, self.previous = previous.values, True, None
+        if any(_takes_back(values, self.running, good) for good in (self._replaced, self.saved)):
             self._is_run_withdrawn = True
+        if _takes_back(values, self._replaced, self.saved):
+            self._replaced = None
 
     def _mark_stable(self, now: float) -> None:
         self._is_stable, self._have_all_failed = True, False
@@ -312,3 +317,11 @@ class Fallback(Generic[V]):
 
 def _same(one: Values | None, other: Values | None) -> bool:
     return one is not None and other is not None and one.variables == other.variables
+
+
+def _takes_back(newer: Values, changed: Values | None, good: Values | None) -> bool:
+    """Return whether a variable or key in which `changed` differs from `good` has its good value again in `newer`."""
+    if changed is None or good is None:
+        return False
+    states = ((good.variables, changed.variables, newer.variables), (good.keys, changed.keys, newer.keys))
+    return any(new.get(name) == old.get(name) != own.get(name) for old, own, new in states for name in {*old, *own})

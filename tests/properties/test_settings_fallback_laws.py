@@ -8,7 +8,7 @@ from hypothesis import strategies
 
 from coordinator.host import settings_fallback
 
-Values = collections.namedtuple("Values", "variables revision")  # noqa: PYI024 tests have no annotations
+Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 START_S, TIMEOUT_S = 10.0, 30.0
 KINDS = {  # the times after the start at which the program becomes ready, and exits
     "good": (START_S, math.inf),
@@ -113,3 +113,30 @@ def test_withdrawn_values_never_return(staged_s, steps):
         program.perform(step)
         program.wait(pause_s)
     assert withdrawn not in [program.fallback.saved, *program.runs[earlier_runs:]]
+
+
+PAUSES = strategies.sampled_from([0.2, 3, 12, 40, 90, 400])
+
+
+@hypothesis.given(PAUSES, PAUSES, strategies.sampled_from(["exits", "hangs"]), strategies.booleans(), strategies.data())
+def test_withdrawn_values_never_return_although_another_key_has_changed(staged_s, written_s, kind, is_json, data):
+    program = Program()
+
+    def write(**keys):
+        variables = {"KIND": keys["KIND"], "JSON": repr(keys)} if is_json else keys
+        program.newest = Values(variables, program.newest.revision + 1, keys)
+        program.fallback.on_values(program.newest, program.now)
+        return program.newest
+
+    before = data.draw(strategies.sampled_from([{}, {"BANNER": "old"}]))
+    good = write(KIND="good", **before)
+    program.wait(100)
+    write(KIND="good", BANNER="withdrawn")
+    program.wait(staged_s)
+    write(KIND=kind, BANNER="withdrawn")
+    program.wait(written_s)
+    write(KIND=kind, **before)
+    earlier_runs = len(program.runs)
+    program.wait(200)
+    assert program.fallback.running == program.fallback.saved == good
+    assert all(run.keys.get("BANNER") != "withdrawn" for run in program.runs[earlier_runs:])

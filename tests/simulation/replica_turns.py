@@ -11,7 +11,7 @@ from coordinator.mic.settings import readers as kv_readers
 from coordinator.propagation.keys import reader_table, turn_grants
 from tiercast.api import readers
 
-Values = collections.namedtuple("Values", "variables digest")  # noqa: PYI024 tests have no annotations
+Values = collections.namedtuple("Values", "variables digest keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 TICK_S, START_S, TIMEOUT_S = 0.5, 8.0, 20.0
 KINDS = {  # the times after the start at which the program becomes ready, and exits
     "good": (START_S, math.inf),

@@ -28,7 +28,7 @@ FOLDER, OLD, NEW, WALL = "/kv/till/", 1, 2, 1e9
 DAY_S, HORIZON_S, START_TIMEOUT_S, RESTART_S = 86_400.0, 3600.0, 60.0, 1.0
 SIZES = 100, 1000
 KINDS = "role with settings", "kv exec", "library in a role", "library"
-Values = collections.namedtuple("Values", "variables revision")  # noqa: PYI024 tests have no annotations
+Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 VALUES = {revision: Values({"TAX": str(revision)}, revision) for revision in (OLD, NEW)}
 
 

@@ -49,6 +49,10 @@ class Values(NamedTuple):
     snapshot: settings_feed.Snapshot
     digest: str
 
+    @property
+    def keys(self) -> Mapping[str, str | None]:
+        return self.snapshot.keys
+
 
 class Control(NamedTuple):
     """The operations of the role."""

@@ -6,7 +6,7 @@ import math
 from coordinator.host import settings_fallback
 from coordinator.host.settings_fallback import Step, Verdict
 
-Values = collections.namedtuple("Values", "variables revision")  # noqa: PYI024 tests have no annotations
+Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 OLD, NEW, THIRD = (Values({"PRINTER": name}, number) for number, name in enumerate(("usb0", "usb1", "usb2"), 1))
 
 

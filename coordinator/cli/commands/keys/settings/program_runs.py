@@ -52,6 +52,10 @@ class _Values(NamedTuple):
     converted: _Converted
     digest: str
 
+    @property
+    def keys(self) -> Mapping[str, str | None]:
+        return self.converted.snapshot.keys
+
 
 def build_environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
     """Return a program's environment, in which an inherited variable wins."""
