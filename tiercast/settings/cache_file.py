@@ -20,11 +20,12 @@ _LOG = logging.getLogger("tiercast")
 
 
 class Previous(msgspec.Struct, frozen=True):
-    """The good keys that a change has replaced. If they return before `until`, the change has been withdrawn."""
+    """The good keys that a change has replaced. If one returns before `until`, the change has been withdrawn."""
 
     keys: dict[str, str | None]
     until: float
     """A Unix time."""
+    revision: int = 0
 
 
 class Cached(msgspec.Struct, frozen=True, omit_defaults=True):

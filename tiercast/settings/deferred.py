@@ -56,7 +56,7 @@ class DeferredSettings(live.Settings[_M]):
     def load_previous(self) -> tuple[live.Converted[_M], float] | None:
         """Return the settings that preceded `saved` in the cache, with the Unix time until which they count."""
         if self._saved is not None and (previous := self._caches.previous) is not None:
-            snapshot = msgspec.structs.replace(self._saved.snapshot, keys=previous.keys)
+            snapshot = msgspec.structs.replace(self._saved.snapshot, keys=previous.keys, revision=previous.revision)
             with contextlib.suppress(models.InvalidSettingsError):
                 return live.Converted(self._convert(snapshot), snapshot), previous.until
         return None

@@ -50,7 +50,7 @@ class Values(NamedTuple):
     digest: str
 
     @property
-    def keys(self) -> Mapping[str, str | None]:
+    def keys(self) -> dict[str, str | None]:
         return self.snapshot.keys
 
 
@@ -123,7 +123,7 @@ class RoleSettings:
         self._fallback = settings_fallback.Fallback(saved, is_saved_stable=is_stable)
         if self._stored is not None and (previous := self._stored.previous) is not None:
             with contextlib.suppress(errors.UsageError):
-                values = self._to_values(settings_feed.Snapshot(previous.keys, 0))
+                values = self._to_values(settings_feed.Snapshot(previous.keys, previous.revision))
                 self._fallback.previous = settings_fallback.Previous(values, previous.until - self._wall_offset_s())
         self._turns, self._passes_probes = settings_turns.TurnTaker(self._fallback), False
         self._latest: settings_feed.Snapshot | None = None
@@ -369,7 +369,9 @@ class RoleSettings:
             self._fallback.previous,
             not self._fallback.is_saved_stable,
         )
-        previous = before and cache_file.Previous(before.values.snapshot.keys, before.until + self._wall_offset_s())
+        previous = before and cache_file.Previous(
+            before.values.keys, before.until + self._wall_offset_s(), before.values.snapshot.revision
+        )
         new = values and cache_file.Cached(
             self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous
         )

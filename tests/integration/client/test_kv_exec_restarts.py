@@ -185,6 +185,19 @@ def test_the_cache_forgets_withdrawn_values_even_if_the_next_run_fails(till):
     assert "withdrawn" not in (till.directory / "cache").read_text()
 
 
+def test_the_cache_returns_to_the_earlier_values_and_their_revision_although_another_key_has_changed(till):
+    revisions = []
+    for url in ("good", "withdrawn"):
+        revisions.append(till.put(url))
+        assert till.start("--cache", "cache", program=("true",)).wait() == 0
+    till.client.put(f"{till.folder}price", "666")
+    till.put("good")
+    assert till.start("--cache", "cache", program=("false",)).wait() == 1
+    cached = json.loads((till.directory / "cache").read_text())
+    assert (till.cached(), len(cached["keys"])) == ("good", 1)
+    assert revisions[0] <= cached["revision"] < revisions[1]
+
+
 def test_a_program_that_twice_stops_being_ready_without_exiting_has_rejected_the_values(till):
     good, ready = till.put("good"), till.directory / "ready-hangs"
     till.client.put("elsewhere", "")  # the coordinator's event log can be written at this moment too

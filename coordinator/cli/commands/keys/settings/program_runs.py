@@ -53,7 +53,7 @@ class _Values(NamedTuple):
     digest: str
 
     @property
-    def keys(self) -> Mapping[str, str | None]:
+    def keys(self) -> dict[str, str | None]:
         return self.converted.snapshot.keys
 
 
@@ -297,7 +297,9 @@ class Runner:
         self._reported = state
         if fallback.saved is not None:
             before, offset_s = fallback.previous, self._console.clock.wall() - time.monotonic()
-            previous = before and cache_file.Previous(before.values.converted.snapshot.keys, before.until + offset_s)
+            previous = before and cache_file.Previous(
+                before.values.keys, before.until + offset_s, before.values.converted.snapshot.revision
+            )
             settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable, previous=previous)
         settings.postpone(postponed)
         settings.confirm(fallback.in_use and fallback.in_use.converted)
