@@ -210,8 +210,8 @@ def _evaluate_empty_store(mark: HighWater, known: names.Serial, seed: mirror.Con
 
 
 def recovery_error(reason: str) -> errors.NeedsRecoveryError:
-    """Return the error that every change receives until the store is recovered."""
+    """Return the error that every change and every read of keys receives until the store is recovered."""
     return errors.NeedsRecoveryError(
-        f"nothing can be changed: {reason}",
+        f"the store needs recovery: {reason}",
         hint="recover the store with `tiercast store recover`; programs keep running in the meantime",
     )

@@ -68,8 +68,9 @@ def test_the_verification_ends_when_the_store_needs_recovery(is_reported_by_serv
         else:
             world.store.losses = ("a write is missing",)
         assert not await world.is_verified_after_check(mic)
-        code, _ = await world.ask(mic, base.Verb.KV_GET, kv.Range(key="a"))
+        code, problem = await world.ask(mic, base.Verb.KV_GET, kv.Range(key="a"))
         assert code == errors.NeedsRecoveryError.code
+        assert "changed" not in str(problem)
 
     anyio.run(run)
 
