@@ -67,7 +67,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
             if text and not _had_another_store(ground, local_state, into):
                 # The other coordinators share the recovered store, so a working one is no reason to deny the start.
                 restore_guard.schedule_check(local_state.root, (), ())
-            text += _move_raft_files_aside(ground)
+            text = "; ".join(filter(None, (text, _move_raft_files_aside(ground))))
         engine.save_etcd_settings(local_state.root, into)
         _write_local_cache(ground, local_state, result, values)
         return text

@@ -128,7 +128,7 @@ def replace_store(used: access.Access, cluster: names.ClusterId, state: mvcc.Sta
     """
     items = tuple(key_history.with_explicit_revisions(item for _key, item in state.keys.pairs()))
     before = run_with_store(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
-    return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
+    return f"the old keys are under {used.address.prefix}/{before}/ in etcd" if before else ""
 
 
 def read_state(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.State, str]:

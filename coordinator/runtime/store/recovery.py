@@ -106,6 +106,8 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     coordinators: tuple[events.Parent, ...] = ()
     """The coordinators to probe again at the first start."""
     supersedes: bool = False
+    origin: str = "the backup"
+    """From where `state` was read."""
 
     def with_revision(self, revision: int) -> "SearchResult":
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
@@ -213,7 +215,8 @@ def find_newest_config(  # noqa: PLR0913 the last options are given by name
     """
     local_state = server_state.load(ground.layout, ground.clock)
     state, end, reason = _read_stored(ground, local_state, file, into)
-    return search(ground, StoredState(state, end, reason), addresses, say, listen, supersede=supersede)
+    result = search(ground, StoredState(state, end, reason), addresses, say, listen, supersede=supersede)
+    return msgspec.structs.replace(result, origin=STORE if file is None else "the snapshot")
 
 
 class StoredState(NamedTuple):

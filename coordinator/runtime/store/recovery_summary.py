@@ -1,6 +1,6 @@
 """Describes what a recovery has found and what adopting it will do. The module does no I/O.
 
-Invariant: the summary says that nothing restarts only if every server has reported what it runs.
+Invariant: the summary says that the revision restarts nothing only if every server has reported what it runs.
 """
 
 import collections
@@ -52,8 +52,8 @@ def summary(result: recovery.SearchResult) -> Iterator[str]:
     is_newer = result.best.version.revision not in recovery.history_revisions(result.state)
     if is_newer and any(map(grants.is_granted_role, expanded.roles.values())):
         yield (
-            "warning   the sites do not hold grants, so teams get at most those of the backup; if you have narrowed a "
-            "grant since, apply the whole document before the team deploys"
+            f"warning   the sites do not hold grants, so teams get at most those of {result.origin}; if you have "
+            "narrowed a grant since, apply the whole document before the team deploys"
         )
 
 
@@ -86,7 +86,7 @@ def _sites_sentence(result: recovery.SearchResult, document: model.Document) -> 
         f"{wording.count(number, *(_RUN if has_started else _RECEIVED))} revision {version.revision}"
         for (version, has_started), number in sorted(counts.items(), reverse=True)
     ]
-    parts += [f"the backup has {one.version.revision}" for one in result.sources if one.name == recovery.STORE]
+    parts += [f"{result.origin} has {one.version.revision}" for one in result.sources if one.name == recovery.STORE]
     missing = recovery.unreported_sites(document, result.sources, result.server)
     last = (
         f"{wording.count(len(missing), 'site has', 'sites have')} not connected: {wording.listing(missing)}"
@@ -136,7 +136,7 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
             f"back to the releases and secrets of revision {revision}. To avoid that, recover with --listen"
         )
     if not (changed or waiting or unknown):
-        yield "restart   nothing restarts: every other server has reported what it runs"
+        yield f"restart   revision {revision} itself restarts nothing: every other server has reported what it runs"
     yield from _unconfirmed_lines(result)
     yield from _staged_release_lines(result)
     if target is not None and recovered_limits.is_halted(target.content):
@@ -161,7 +161,7 @@ def _staged_release_lines(result: recovery.SearchResult) -> Iterator[str]:
         if is_staged and (known := [name for name in record.applications if name in staged]):
             message = f" ({record.message})" if record.message else ""
             yield (
-                f"staged    in the backup, the staged release of {wording.listing(known)} is revision "
+                f"staged    in {result.origin}, the staged release of {wording.listing(known)} is revision "
                 f"{record.first_version.revision} by {record.author}{message}"
             )
 
@@ -184,7 +184,12 @@ def _data_loss_lines(result: recovery.SearchResult) -> Iterator[str]:
             "lost      history, drafts, the audit log and all tokens except the first: no store or "
             "snapshot was readable"
         )
+        yield "lost      all keys and settings; programs that read them may restart"
     else:
+        yield (
+            f"keys      keys and settings go back to their state in {result.origin}: any later write is lost, and "
+            "programs whose settings change may restart"
+        )
         first = max(recovery.history_revisions(result.state), default=0) + 1
         last = result.best.version.revision - (0 if result.has_new_address else 1)
         if first <= last:

@@ -258,6 +258,8 @@ def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> N
     back = system.run("store", "recover", *words).out
     assert f"engine    {system.address}" in back
     assert "the old keys are under /mine/system/" in back
+    assert "/ in etcd\n" in back
+    assert "keys and settings go back to their state in the store" in back
     assert ", as g3.r" in back
     assert "lost      history" not in back
     system.up()

@@ -196,7 +196,20 @@ def test_the_summary_does_not_count_a_received_revision_as_running(difference):
     assert "1 site runs revision 1" in summary_with_north(lambda running: running)
     text = summary_with_north(lambda running: msgspec.structs.replace(running, **difference))
     assert "1 site has received revision 1" in text
-    assert "nothing restarts" not in text
+    assert "restarts nothing" not in text
+
+
+@pytest.mark.parametrize("origin", ["the backup", "the store"])
+def test_the_summary_says_that_keys_go_back_and_names_their_origin(origin):
+    result, replace = found(mic_world.World(), ()), msgspec.structs.replace
+    best = replace(result.best, name=recovery.STORE)
+    result = replace(result, best=best, sources=(best,), server="c1", address="10.9.9.9", origin=origin)
+    assert "lost      all keys and settings" in "\n".join(recovery_summary.summary(result))
+    state = adoption.with_puts(result.state, (commands.put(b"/kv/price", b"1"),))
+    text = "\n".join(recovery_summary.summary(replace(result, state=state)))
+    assert f"{origin} has 1," in text
+    assert f"keys and settings go back to their state in {origin}" in text
+    assert "programs whose settings change may restart" in text
 
 
 @pytest.mark.parametrize(
