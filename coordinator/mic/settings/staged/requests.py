@@ -203,7 +203,7 @@ async def abort(
             cause = f"aborted by {caller.name}"
             await held.go_back(steps.Ending(staged_changes.ABORTED, cause, account=caller.name))
         elif not stored.change.is_written:
-            cause = f"{caller.name} has applied the folder's earlier values"
+            cause = f"{caller.name} has asked for values that the folder already has"
             await held.go_back(steps.Ending(staged_changes.SUPERSEDED, cause))
         return staged_changes.Found(change=access.space.owned.staged[folder].describe())
 

@@ -50,7 +50,7 @@ async def test_a_value_is_set_at_one_site_and_removed_again(world):
     assert (done.exit, done.out.split()[0]) == (0, "revision")
     assert done.stderr == "~ till/tax: 19 -> 7 at 1 site (site:b1)\n"
     assert (await world.at("b1"), await world.at("b5")) == (GERMAN | {"tax": "7"}, GERMAN)
-    assert "nothing was changed" in (await kv(world, "put till/tax 7 --site b1")).stderr
+    assert "nothing was written" in (await kv(world, "put till/tax 7 --site b1")).stderr
     assert [(await kv(world, "del till/tax --site b1")).out for _ in range(2)] == ["1\n", "0\n"]
     assert (await world.at("b1"), (await kv(world, "export till/ --sites")).out) == (GERMAN, sections)
 
@@ -210,3 +210,12 @@ async def test_the_difference_names_the_account_whose_value_by_site_it_overwrite
         "~ till/tax: 8 -> 20 at 1 site (label:country=fr): b3",
         "~ till/tills: 2 -> 6 at 1 site (site:b2) (last changed by night)",
     ]
+
+
+async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_site(world):
+    world.pauses_at = lambda _site, values: values.get("banner") == "Hello"
+    for line, cause in (("tills 2", "another write has changed"), ("tills 6 --site b2", "the folder already has")):
+        await world.start({"banner": "Hello"})
+        await world.reach(1)
+        assert "nothing was changed" not in (await kv(world, f"put till/{line}")).stderr
+        assert cause in (await world.end()).reason

@@ -116,4 +116,4 @@ def _describe(plan: kv_changes.Plan, edit: _Edit) -> list[str]:
     if not plan.is_empty:
         return [line for effect in plan.effects for line in kv_changes.format_effect(effect, plan)]
     state = "has no value of its own for" if edit.value is None else "already has this value of its own for"
-    return [f"nothing was changed, because site {edit.site} {state} {site_text.format_folder(edit.key)}"]
+    return [f"nothing was written, because site {edit.site} {state} {site_text.format_folder(edit.key)}"]
