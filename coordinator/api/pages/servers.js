@@ -22,7 +22,7 @@ export function serverTable(ifEmpty, { withSite = true, selection = null } = {})
     ["Server", ({ server, id }) => (server ? [selection?.box(server), link("server", server)] : id), ({ server }) => server],
     ["State", (server) => badge(stateOf(server)), (server) => severity(stateOf(server))],
     ["Health", ({ health, presence }) => health && (presence === "offline" ? `was ${health}` : health), ({ health }) => health ?? ""],
-    ["Progress", ({ progress, old_settings: causes }) => (progress === "current" && causes.length > 0 ? h("span", { class: "warn" }, "old settings") : progress), ({ progress }) => progress ?? ""],
+    ["Progress", ({ progress, presence, old_settings: causes }) => (progress !== "current" ? progress : causes.length > 0 ? h("span", { class: "warn" }, "old settings") : presence === "offline" ? "was current" : progress), ({ progress }) => progress ?? ""],
     withSite && ["Site", ({ site }) => site && link("site", site), ({ site }) => site],
     ["Revision", revisionsByApplication, ({ revision }) => revisionNumber(revision)],
     ["Roles", ({ roles }) => String(roles.length), ({ roles }) => roles.length],

@@ -30,6 +30,8 @@ def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tup
     health, progress, presence = from_view(view)
     if progress == conditions.CURRENT and isinstance(view, base.SiteView | base.ServerView) and view.old_settings:
         progress = OLD_SETTINGS
+    elif progress == conditions.CURRENT and presence == conditions.OFFLINE:  # it may have missed a change of settings
+        progress = f"was {progress}"
     is_outdated = health and presence == conditions.OFFLINE
     return f"was {health}" if is_outdated else health, progress, presence.replace("_", " ")
 

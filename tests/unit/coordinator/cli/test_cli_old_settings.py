@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from coordinator import names, role
-from coordinator.cli.output import status_summary
+from coordinator.cli.output import condition_text, status_summary
 from coordinator.propagation.protocol import messages
 from tests.support import simulated_chain, site_world
 from tiercast.api import base, views
@@ -74,3 +74,10 @@ async def test_an_invalid_site_is_named_in_its_own_status(tmp_path, monkeypatch)
         assert "b1: the site's values in till/ are invalid" in (await world.tiercast("status", "--site", "b1")).out
         assert "invalid" not in (await world.tiercast("status", "--site", "b2")).out
         assert "settings: the site's values in till/ are invalid" in (await world.tiercast("describe", "b1-a")).out
+
+
+async def test_an_offline_site_is_not_shown_as_current():
+    async with simulated_chain.running(1) as chain:
+        chain.disconnect("b001")
+        site = next(one for one in (await read_status(chain)).sites if one.site == "b001")
+        assert (site.progress, condition_text.cells(site)) == ("current", ("was healthy", "was current", "offline"))
