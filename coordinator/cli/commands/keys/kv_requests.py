@@ -61,12 +61,16 @@ def write_if_unchanged(
 
 
 def format_revert(console: session.Session, key: str, words: str) -> str:
-    """Return a `kv revert` for the same system as the running command."""
+    return format_command(console, "revert", key, words)
+
+
+def format_command(console: session.Session, verb: str, key: str, words: str) -> str:
+    """Return a `kv` command for the same system as the running command."""
     system = {"--server": console.server, "--context": console.context}
     words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
     relative = key.removeprefix(key_names.ROOT)
     name = key_names.absolute(key) if relative[:1] in {"", "/", "-"} else relative
-    return f"tiercast kv revert {shlex.quote(wording.escape_line_breaks(name))} {words}"
+    return f"tiercast kv {verb} {shlex.quote(wording.escape_line_breaks(name))} {words}"
 
 
 def watch_changes(

@@ -1,12 +1,15 @@
 """`kv put --site`, `kv del --site` and `kv history --site`, and the authors of values by site."""
 
 import json
+import shlex
 
 import pytest
 
+from coordinator.cli.commands.keys.settings import kv_readers
 from coordinator.mic.kv import guarded
 from tests.support import conditions, site_world, staged_world
 from tiercast import errors
+from tiercast.api import readers
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -219,3 +222,24 @@ async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_sit
         await world.reach(1)
         assert "nothing was changed" not in (await kv(world, f"put till/{line}")).stderr
         assert cause in (await world.end()).reason
+
+
+@pytest.mark.parametrize(
+    ("line", "remedy"),
+    [
+        ("put till/tax 13", "del till/tax"),
+        ("put till/tills 13", "put till/tills 6"),
+        ("del till/tills", "put till/tills 6"),
+        ("put till/banner 13", "history till/banner"),
+        ("put till/tills 6", "history till/tills"),
+    ],
+)
+async def test_the_hint_after_a_rejection_undoes_only_this_write(world, monkeypatch, line, remedy):
+    monkeypatch.setattr(kv_readers, "_poll", lambda *_: readers.Readers(revision=1, rejected=1))
+    before = await world.at("b2")
+    command = shlex.split((await kv(world, f"{line} --site b2 --wait")).stderr.split("`")[-2])
+    assert command == ["tiercast", "kv", *remedy.split(), "--site", "b2"]
+    await kv(world, "put till/tax 8 --site b3")
+    assert (await world.tiercast(*command[1:])).exit == 0
+    assert (await world.at("b3"))["tax"] == "8"
+    assert remedy.startswith("history") or await world.at("b2") == before

@@ -85,6 +85,8 @@ class Plan:
     """What would change at the sites, which only the coordinator's check can tell."""
     is_intended: Callable[[site_values.Loss], bool] = lambda _loss: False
     """Tells the losses that need no warning."""
+    site_section: site_values.Section | None = None
+    """If the command is about one site, its section before the change."""
 
     @property
     def section_changes(self) -> list[site_values.SectionChange]:

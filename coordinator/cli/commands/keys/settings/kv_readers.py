@@ -26,6 +26,8 @@ class Wait(NamedTuple):
     min_programs: int = 0
     site: str = ""
     """Wait only for the programs at this site."""
+    remedy: str = ""
+    """How to undo a write at that site, where a rewind of the folder would also undo the changes of other sites."""
 
 
 @click.command("readers", epilog=options.examples("tiercast kv readers shop/"))
@@ -81,7 +83,7 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
     console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
     if state.rejected or state.callback_failed:
-        console.message(f"hint: {_advise(console, folder, state, written)}")
+        console.message(f"hint: {_advise(console, folder, state, written, wait.remedy)}")
         return exits.Exit.FAILED
     if any(wait.site in one.sites for groups in state.invalid_sites.values() for one in groups):
         return exits.Exit.FAILED
@@ -161,8 +163,8 @@ def _await_servers(console: session.Session, prefix: str, revision: int, left_s:
     return None
 
 
-def _advise(console: session.Session, folder: str, state: readers.Readers, written: int) -> str:
+def _advise(console: session.Session, folder: str, state: readers.Readers, written: int, remedy: str) -> str:
     if _has_only_replaced_rejections(state) and not written:
         left = durations.format_duration(round(max(one.expires_s for one in state.readers)) + 1)
         return f"if that process was replaced, its rejection ends in {left}; --timeout 6m waits long enough for any pod"
-    return rejection_hint.advise(console, folder, state, written)
+    return rejection_hint.advise(console, folder, state, written, remedy)

@@ -3,6 +3,7 @@
 Invariant: the sections are read after the folder's guard has its revision, so no other change of them can be lost.
 """
 
+import shlex
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -52,7 +53,8 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
     fields = msgspec.to_builtins(msgspec.structs.replace(done, responses=(response,))) | {"sites": plan.effects}
     if wait_s is not None:
         fields["revision"] = None if plan.is_empty else done.revision
-        return kv_readers.await_programs(console, plan.prefix, kv_readers.Wait(wait_s, site=site), form, fields)
+        wait = kv_readers.Wait(wait_s, site=site, remedy=_describe_remedy(console, plan, edit))
+        return kv_readers.await_programs(console, plan.prefix, wait, form, fields)
     text = str(deleted) if data is None else f"revision {done.revision}"
     console.say(printing.format_structured(form, msgspec.json.encode(fields)) or text)
     return exits.Exit.OK
@@ -86,6 +88,8 @@ def _plan(console: session.Session, edit: _Edit) -> kv_changes.Plan:
         kv_sites.read(console, owner.prefix, edit.site)  # raises the error that says why
     plan = kv_changes.Plan(owner.prefix, kv_schemas.read(console, owner.prefix))
     plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=owner.prefix, sections=sections))
+    own = (one for one in found.sections if one.selector == edit.selector)
+    plan.site_section = next(own, site_values.Section(selector=edit.selector))
     plan.is_intended = lambda loss: edit.site not in loss.sites
     kv_changes.check_and_guard(console, plan, kv_requests.read_usage(console), stored)
     for loss in (one for effect in plan.effects for one in effect.losses or () if one.section == edit.selector):
@@ -117,3 +121,16 @@ def _describe(plan: kv_changes.Plan, edit: _Edit) -> list[str]:
         return [line for effect in plan.effects for line in kv_changes.format_effect(effect, plan)]
     state = "has no value of its own for" if edit.value is None else "already has this value of its own for"
     return [f"nothing was written, because site {edit.site} {state} {site_text.format_folder(edit.key)}"]
+
+
+def _describe_remedy(console: session.Session, plan: kv_changes.Plan, edit: _Edit) -> str:
+    """Name the command that undoes only this write, or the history if no printable command does exactly that."""
+    assert plan.site_section is not None
+    name, place = edit.key.removeprefix(plan.prefix), f"--site {shlex.quote(edit.site)}"
+    old = plan.site_section.values.get(name)
+    is_printable = old is None or (old.isprintable() and old[:1] != "-" and len(old) <= kv_changes.INLINE_CHARACTERS)
+    if plan.is_empty or name in plan.site_section.removed or not is_printable or plan.schemas.hides(edit.key.encode()):
+        history = kv_requests.format_command(console, "history", edit.key, place)
+        return f"correct the settings; `{history}` shows the site's earlier values"
+    verb, words = ("del", place) if old is None else ("put", f"{shlex.quote(old)} {place}")
+    return f"to go back, run `{kv_requests.format_command(console, verb, edit.key, words)}`"

@@ -14,13 +14,15 @@ from tiercast.common import key_names, wording
 from tiercast.connection import key_requests
 
 
-def advise(console: session.Session, folder: str, state: readers.Readers, written: int) -> str:
+def advise(console: session.Session, folder: str, state: readers.Readers, written: int, remedy: str) -> str:
     """Return the hint. `written` is the revision of the command's write, or 0 if it has written nothing."""
     if not state.rejected:  # no report says with which revision a callback has last succeeded
         return "the program's log has the exception; correct the callback or the settings"
     rejecting = [one for one in state.readers if one.state == readers.REJECTED]
     if len(rejecting) == state.rejected and all(0 < one.rejected == one.revision for one in rejecting):
         return "the programs use the current keys, so check their secrets with `tiercast secret status`"
+    if remedy:
+        return remedy
     if written and _can_undo(console, folder, state, written):
         rewind = kv_requests.format_revert(console, folder, f"--prefix --to {written - 1}")
         return f"to go back, run `{rewind}`"
