@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from coordinator.cli.commands.keys.settings import kv_readers
+from coordinator.cli.commands.keys.settings import kv_readers, reader_text
 from coordinator.mic.kv import guarded
 from tests.support import conditions, site_world, staged_world
 from tiercast import errors
@@ -243,3 +243,21 @@ async def test_the_hint_after_a_rejection_undoes_only_this_write(world, monkeypa
     assert (await world.tiercast(*command[1:])).exit == 0
     assert (await world.at("b3"))["tax"] == "8"
     assert remedy.startswith("history") or await world.at("b2") == before
+
+
+async def test_a_put_mentions_an_invalid_site_only_if_it_is_its_own(world):
+    await relabel(world, b6="es")
+    other = await kv(world, "put till/tills 3 --site b1 --wait")
+    assert "b6" not in other.out + other.stderr
+    own = await kv(world, "put till/tills 3 --site b6")
+    assert own.stderr.startswith("+ till/tills: 3 at no site yet (site:b6)\n")
+    assert "invalid at site b6" in own.stderr
+    assert reader_text.summarise(readers.Readers(revision=7, invalid_site=1), 7) == "no program uses revision 7"
+
+
+async def test_a_put_warns_only_of_the_losses_of_its_own_key(world):
+    options = {"type": "object", "additionalProperties": {"type": "integer"}}
+    await world.kv_apply("options: {a: 1, /b: 2}", "{}", schema={"properties": {"options": options, "tax": {}}})
+    assert "loses" in (await kv(world, 'put till/options {"a":3} --site b1')).stderr
+    done = await kv(world, "put till/tax 7 --site b1")
+    assert (done.exit, "loses" in done.stderr) == (0, False)

@@ -238,7 +238,8 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
         msgspec.structs.replace(one, losses=one.losses and tuple(itertools.filterfalse(plan.is_intended, one.losses)))
         for one in effects
     ]
-    plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect))
+    site = plan.site_section.selector.removeprefix("site:") if plan.site_section else ""
+    plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect, site))
     if usage.guarded_keys and plan.schemas.is_supported:
         matcher = match_server_keys(usage)
         count = sum(not item.lease and not matcher.matching_prefix(key) for key, item in stored.items.items())

@@ -77,7 +77,7 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
     lines = [
         reader_text.summarise(state, written),
         *reader_text.describe_programs(state, deadline.total_s),
-        *reader_text.describe_gaps(state),
+        *reader_text.describe_gaps(state, wait.site),
         *(() if delivery is None else reader_text.describe_delivery(state, delivery, deadline.total_s)),
     ]
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
@@ -145,7 +145,7 @@ def _poll(
                 return state
         elif now() >= deadline.at or not _may_improve(state, wait, written, now() - began):
             return state
-        console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state))))
+        console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state, wait.site))))
         if not _is_incomplete(state) or left_s <= poll_s:
             console.sleep(min(next(pauses_s), max(0.0, deadline.at - now())))
         poll_s = key_requests.POLL_S

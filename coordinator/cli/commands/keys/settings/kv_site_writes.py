@@ -30,6 +30,9 @@ class _Edit(NamedTuple):
     def selector(self) -> str:
         return f"site:{self.site}"
 
+    def overlaps(self, key: str) -> bool:
+        return f"{self.key}/".startswith(f"{key}/") or key.startswith(f"{self.key}/")
+
 
 def write(console: session.Session, key: str, site: str, data: bytes | None, wait_s: float | None, form: str) -> int:
     """Set a key at a site or, without `data`, let the site inherit it again. Print the result, and return the exit
@@ -90,7 +93,7 @@ def _plan(console: session.Session, edit: _Edit) -> kv_changes.Plan:
     plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=owner.prefix, sections=sections))
     own = (one for one in found.sections if one.selector == edit.selector)
     plan.site_section = next(own, site_values.Section(selector=edit.selector))
-    plan.is_intended = lambda loss: edit.site not in loss.sites
+    plan.is_intended = lambda loss: edit.site not in loss.sites or not edit.overlaps(loss.key)
     kv_changes.check_and_guard(console, plan, kv_requests.read_usage(console), stored)
     for loss in (one for effect in plan.effects for one in effect.losses or () if one.section == edit.selector):
         if edit.value is not None and edit.key.startswith(f"{loss.key}/"):
@@ -118,9 +121,19 @@ def _edit_sections(stored: Sequence[site_values.Section], name: str, edit: _Edit
 
 def _describe(plan: kv_changes.Plan, edit: _Edit) -> list[str]:
     if not plan.is_empty:
-        return [line for effect in plan.effects for line in kv_changes.format_effect(effect, plan)]
+        effects = (_add_withheld_change(plan, one, edit) for one in plan.effects)
+        return [line for effect in effects for line in kv_changes.format_effect(effect, plan)]
     state = "has no value of its own for" if edit.value is None else "already has this value of its own for"
     return [f"nothing was written, because site {edit.site} {state} {site_text.format_folder(edit.key)}"]
+
+
+def _add_withheld_change(plan: kv_changes.Plan, effect: site_values.Effect, edit: _Edit) -> site_values.Effect:
+    """Add the change of the section if the site stays invalid, and so does not get the value."""
+    if plan.site_section is None or not site_text.select_invalid(effect.invalid, edit.site):
+        return effect
+    old = plan.site_section.values.get(edit.key.removeprefix(plan.prefix))
+    change = site_values.ValueChange(key=edit.key, old=old, new=edit.value, section=edit.selector)
+    return effect if old == edit.value else msgspec.structs.replace(effect, changes=(*effect.changes, change))
 
 
 def _describe_remedy(console: session.Session, plan: kv_changes.Plan, edit: _Edit) -> str:

@@ -37,7 +37,10 @@ def summarise(state: readers.Readers, written: int = 0) -> str:
     nouns = _choose_nouns([one for one in state.readers if one.state in _COUNTED])
     programs, settings = wording.count(total, *(f"reporting {one}" for one in nouns)), written and f"revision {written}"
     text = f"{state.current} of {programs} {'uses' if total == 1 else 'use'} {settings or 'the current settings'}"
-    text = text if total else "no program is reporting"
+    if not total:
+        text = (
+            f"no program uses {settings or 'the current settings'}" if state.invalid_site else "no program is reporting"
+        )
     if sites := len(state.offline_sites):
         return f"{text}; {wording.count(sites, 'site')} {'is' if sites == 1 else 'are'} offline"
     return text
@@ -140,8 +143,8 @@ def _describe_group(group: Sequence[readers.Reader]) -> str:
     return f"{text}, which {verb} {f'revision {first.revision}' if len(revisions) == 1 else 'earlier revisions'}"
 
 
-def describe_gaps(state: readers.Readers) -> Iterator[str]:
-    """Yield the lines about what the count does not cover."""
+def describe_gaps(state: readers.Readers, site: str = "") -> Iterator[str]:
+    """Yield the lines about what the count does not cover. With a site, leave out the other invalid sites."""
     counts = ((getattr(state, kind), text) for kind, text in _UNCOUNTED.items())
     if left_out := [text.format(wording.count(count, "program")) for count, text in counts if count]:
         yield f"the count leaves out {', '.join(left_out)}"
@@ -153,7 +156,7 @@ def describe_gaps(state: readers.Readers) -> Iterator[str]:
         if servers:
             yield f"unknown: the programs on {wording.listing(servers, NAMED)} ({cause})"
     for folder, groups in state.invalid_sites.items():
-        yield from site_text.describe_invalid(folder, groups)
+        yield from site_text.describe_invalid(folder, site_text.select_invalid(groups, site))
     if state.collecting_s:
         left = durations.format_duration(max(1, round(state.collecting_s)))
         yield f"the count is incomplete: after a restart or failover, reports are still being collected for {left}"

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+import msgspec
+
 from tiercast.api import site_values
 from tiercast.common import key_names, wording
 
@@ -41,6 +43,12 @@ def describe_losses(effect: site_values.Effect) -> list[str]:
     return [*map(wording.escape_line_breaks, lines), *rest]
 
 
+def select_invalid(groups: Iterable[site_values.InvalidSites], site: str) -> tuple[site_values.InvalidSites, ...]:
+    """Return what concerns one site or, without a site, all groups."""
+    own = (msgspec.structs.replace(one, sites=(site,)) for one in groups if site in one.sites)
+    return tuple(own if site else groups)
+
+
 def describe_invalid(prefix: str, groups: Iterable[site_values.InvalidSites]) -> Iterator[str]:
     for one in groups:
         sites = f"{'site' if len(one.sites) == 1 else 'the sites'} {wording.listing(one.sites, 2 * NAMED)}"
@@ -51,10 +59,10 @@ def describe_invalid(prefix: str, groups: Iterable[site_values.InvalidSites]) ->
         )
 
 
-def describe_effect(effect: site_values.Effect) -> Iterator[str]:
-    """Yield the warnings and notes of a dry run."""
+def describe_effect(effect: site_values.Effect, site: str = "") -> Iterator[str]:
+    """Yield the warnings and notes of a dry run. With a site, leave out the other invalid sites."""
     folder = format_folder(effect.prefix)
-    yield from (f"warning: {text}" for text in describe_invalid(effect.prefix, effect.invalid))
+    yield from (f"warning: {text}" for text in describe_invalid(effect.prefix, select_invalid(effect.invalid, site)))
     if lines := describe_losses(effect):
         yield (
             f"warning: a section replaces these mappings as a whole: {'; '.join(lines)}; to keep the entries, repeat "
