@@ -261,3 +261,11 @@ async def test_a_put_warns_only_of_the_losses_of_its_own_key(world):
     assert "loses" in (await kv(world, 'put till/options {"a":3} --site b1')).stderr
     done = await kv(world, "put till/tax 7 --site b1")
     assert (done.exit, "loses" in done.stderr) == (0, False)
+
+
+@pytest.mark.parametrize(("stage", "site", "result"), [(1, "b1", "this write ends it"), (2, "b3", "it continues")])
+async def test_a_put_says_which_stage_is_running(world, stage, site, result):
+    world.pauses_at = lambda own, values: own == site and values.get("banner") == "Hello"
+    await world.start({"banner": "Hello"}, ("site:b1",))
+    await world.reach(stage)
+    assert f"stage {stage} of 2; {result}" in (await kv(world, "put till/tills 5 --site b2")).stderr

@@ -292,7 +292,11 @@ def check_stages(console: session.Session, plan: Plan, review: Review) -> None:
                 "warning: the whole system is frozen; the keys change, but roles with `settings` wait for the thaw"
             )
         if owner is not None and owner.staged == staged_changes.RUNNING and not plan.is_empty:
-            console.message("warning: a staged change of this folder is running; in an early stage, this write ends it")
+            text = "is running; in an early stage, this write ends it"
+            if last := kv_stages.read_if_allowed(console, owner.prefix):
+                result = "it continues after this write" if last.is_written else "this write ends it"
+                text = f"has reached stage {last.stage} of {len(last.stages)}; {result}"
+            console.message(f"warning: a staged change of this folder {text}")
     elif owner is None or (not plan.is_empty and (plan.guard is None or plan.guard.prefix != owner.prefix)):
         raise errors.RefusedError(
             f"a staged change needs an owned folder that the token can read, which {format_key(plan.prefix.encode())} "
