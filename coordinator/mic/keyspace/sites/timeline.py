@@ -63,8 +63,9 @@ def replay(
     site.is_blind = len(shown) < len(relevant)
     changes = [Change(_Entry(b"", _Type.GAP, 0.0, is_late=True))] * site.is_blind
     for index, moment in enumerate(moments):
+        was_invalid = index in shown and site.is_known_invalid()
         site.follow(moment)
-        changes += site.changes(moment) if index in shown else ()
+        changes += site.changes(moment, was_invalid=was_invalid) if index in shown else ()
     return changes
 
 
@@ -100,7 +101,12 @@ class _Site:
             if entry.key == self._sections_key:
                 self._sections = sections.Sections(entry.value or b"")
 
-    def changes(self, moment: _Moment) -> Iterator[Change]:
+    def is_known_invalid(self) -> bool:
+        is_known = not self._unknown and self._placement.name is not None and self._schema_key in self._stored
+        return self._may_be_invalid and is_known and not self._is_valid()
+
+    def changes(self, moment: _Moment, *, was_invalid: bool) -> Iterator[Change]:
+        """The moment that repairs an invalid site is the cause of all values that the site then gets."""
         was_blind, earlier = self.is_blind, self._wanted
         self.is_blind = self._placement.name is None or self._sections_key in self._unknown
         self._wanted = {} if self.is_blind else self._find_wanted()
@@ -116,7 +122,7 @@ class _Site:
                 continue
             self._shown[key] = value
             before = None if was_blind else earlier.get(key, (None, ""))
-            is_cause = value is not None and (is_written or before not in {None, value})
+            is_cause = value is not None and (is_written or was_invalid or before not in {None, value})
             cause = moment.cause if is_cause else _Entry(b"", _Type.GAP, 0.0, is_late=True)
             data, section = value or (None, "")
             kind = _Type.GAP if value is None else _Type.DELETE if data is None else _Type.PUT

@@ -269,3 +269,12 @@ async def test_a_put_says_which_stage_is_running(world, stage, site, result):
     await world.start({"banner": "Hello"}, ("site:b1",))
     await world.reach(stage)
     assert f"stage {stage} of 2; {result}" in (await kv(world, "put till/tills 5 --site b2")).stderr
+
+
+async def test_the_history_attributes_a_withheld_value_to_the_write_that_repairs_the_site(world):
+    await relabel(world, b1="es")
+    await kv(world, "put till/tills 3 --site b1")
+    world.user = await world.account("night", "kv:/kv/till/")
+    revision = int((await kv(world, "put till/tax 21 --site b1")).out.split()[1])
+    newest = json.loads((await kv(world, "history till/tills --site b1 -o json")).out)["entries"][0]
+    assert (newest["value"], newest["account"], newest["revision"]) == ("3", "night", revision)
