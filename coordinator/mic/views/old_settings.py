@@ -3,6 +3,7 @@
 Anybody who sees the status can read the result, so it names roles and folders, but no value and no program's reason.
 """
 
+import shlex
 from collections.abc import Iterable, Iterator
 
 from coordinator import names, role
@@ -26,7 +27,8 @@ def _find_invalid_folders(ctx: context.RequestContext, site: names.SiteName) -> 
         return
     for folder in sorted(one for one in ctx.kv.owned.sections if site in ctx.kv.owned.table_of(one).invalid_sites):
         if (audience := site_changes.audience(ctx, folder)).is_published and site in audience.sites:
-            yield f"the site's values in {wording.escape_line_breaks(upward_keys.format_key(folder))} are invalid"
+            name = wording.escape_line_breaks(upward_keys.format_key(folder))
+            yield f"the site's values in {name} are invalid (see `tiercast kv readers {shlex.quote(name)}`)"
 
 
 def _find_roles(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> Iterator[str]:

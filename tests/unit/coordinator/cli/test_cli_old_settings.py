@@ -71,7 +71,8 @@ async def test_an_invalid_site_is_named_in_its_own_status(tmp_path, monkeypatch)
         await world.label()
         assert (await world.kv_apply()).exit == 0
         await world.label(site_world.COUNTRIES | {"b1": "es"})
-        assert "b1: the site's values in till/ are invalid" in (await world.tiercast("status", "--site", "b1")).out
+        shown = (await world.tiercast("status", "--site", "b1")).out
+        assert "b1: the site's values in till/ are invalid (see `tiercast kv readers till/`)" in shown
         assert "invalid" not in (await world.tiercast("status", "--site", "b2")).out
         assert "settings: the site's values in till/ are invalid" in (await world.tiercast("describe", "b1-a")).out
 
