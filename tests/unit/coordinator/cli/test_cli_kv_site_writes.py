@@ -221,7 +221,7 @@ async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_sit
         await world.start({"banner": "Hello"})
         await world.reach(1)
         assert "nothing was changed" not in (await kv(world, f"put till/{line}")).stderr
-        assert cause in (await world.end()).reason
+        assert cause in (await world.end()).cause
 
 
 @pytest.mark.parametrize(
