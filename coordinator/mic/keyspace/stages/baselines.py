@@ -4,6 +4,8 @@ Invariant: a program can make a change go back only for a fault that it did not 
 """
 
 import enum
+import itertools
+import statistics
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -11,6 +13,7 @@ from coordinator.mic.keyspace.stages import observations, record, selection
 from tiercast.api import readers, staged_changes
 
 REPEAT_S: Final = 600.0  # two failures within this time are no coincidence
+PAUSES: Final = 3.0  # a program that has skipped so many of its usual restarts has stopped restarting
 RETURN_S: Final = 10.0  # after a change has gone back, until its sites have the earlier values again
 
 
@@ -63,7 +66,9 @@ def take(
     is_left_out = {*seen.frozen, *seen.invalid_sites}.__contains__
     concerned = [one for one in present if not is_left_out(one.site) and _reads_change(one, folder, differences)]
     reporting = [one for one in concerned if one.state in observations.REPORTING]
-    unwell = [one for one in reporting if one.state != readers.CURRENT or (one.role and one.ready_s is None)]
+    confirming = {seen.identify_process(one) for one in reporting if one.state == readers.CURRENT}
+    running = [one for one in reporting if not (one.expires_s and seen.identify_process(one) in confirming)]
+    unwell = [one for one in running if one.state != readers.CURRENT or (one.role and one.ready_s is None)]
     bystanders = [one for one in set(present).difference(concerned) if one.role]
     unconfirmed = {seen.identify_process(one): one.site for one in (*unwell, *bystanders)}
     restless = {seen.identify_program(one): one.site for one in concerned if _restarts_often(one, failed_changes)}
@@ -99,6 +104,8 @@ def _reads_change(one: readers.Reader, folder: str, differences: selection.Diffe
 
 
 def _restarts_often(one: readers.Reader, failed_changes: Sequence[tuple[float, float]]) -> bool:
-    """Recognise a batch worker, or a server that recycles its workers."""
+    """Recognise a batch worker or a server that recycles its workers, but not a crash loop that has ended."""
     recent = (age_s for age_s in (*one.failed_ago_s, *one.replaced_ago_s) if age_s <= REPEAT_S)
-    return sum(not any(least_s <= age_s <= most_s for least_s, most_s in failed_changes) for age_s in recent) > 1
+    ages_s = sorted(age_s for age_s in recent if not any(low <= age_s <= high for low, high in failed_changes))
+    pauses_s = [older_s - newer_s for newer_s, older_s in itertools.pairwise(ages_s)]
+    return bool(pauses_s) and ages_s[0] <= PAUSES * statistics.median(pauses_s)

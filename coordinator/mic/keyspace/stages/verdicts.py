@@ -58,6 +58,7 @@ class Status(enum.Enum):
     QUEUED = "the turn of {}"
     POSTPONED = "the postponed restart of {}"
     RESTARTED = f"a stable run of {{}} (at least {limits.PROBATION_S:g}s after a restart)"
+    RESTLESS = "a stable run of {}, which restarts often"
     ACCEPTED = "the end of the stage time"
     PASSED = ""
 
@@ -170,10 +171,23 @@ class StageEvaluator:
             if one.role or status is Status.REJECTING or now - one.running_s <= self._listed_at
         )
         statuses = [best, *earlier]
-        if witness.digest not in self._restless and any(self._is_suspect(one, best, now) for one in processes):
+        if witness.digest in self._restless:
+            statuses = [self._allow_for_habit(status, processes, now) for status in statuses]
+        elif any(self._is_suspect(one, best, now) for one in processes):
             statuses.append(Status.SUSPECT)
         worst = min(statuses, key=_RANKS.__getitem__)
         return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
+
+    def _allow_for_habit(self, status: Status, processes: list[readers.Reader], now: float) -> Status:
+        """A program that restarted often must still show a run, unless it goes on restarting. If it is in its second
+        attempt with the values, it may be about to reject them.
+        """
+        if any(one.state == readers.WAITING and one.reason for one in processes):
+            return Status.SUSPECT
+        restarts = ((one, age_s) for one in processes for age_s in (*one.failed_ago_s, *one.replaced_ago_s))
+        has_restarted = any(now - age_s >= self._delivered_at[one.site] for one, age_s in restarts)
+        is_usual = status is Status.MISSING or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
+        return Status.RESTLESS if is_usual else status
 
     def _is_suspect(self, one: readers.Reader, best: Status, now: float) -> bool:
         """If the process that has failed has no successor, the other processes of its program can take its place."""
@@ -224,20 +238,18 @@ class StageEvaluator:
 
     def _must_wait(self, witness: record.Witness, status: Status, proven: set[str], *, is_late: bool) -> bool:
         """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
-        is_absent, is_restless = status in {Status.OFFLINE, Status.FROZEN}, witness.digest in self._restless
+        is_absent, is_restless = status in {Status.OFFLINE, Status.FROZEN}, status is Status.RESTLESS
         if status is Status.PASSED:
             return False
         if not self._is_last:
             if witness.site not in self._own_sites:  # the witness has passed its own stage
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
-        has_veto = witness.digest not in self._unconfirmed
-        if is_absent or status is Status.REJECTING:
+        has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._restless
+        if is_absent or is_restless or status is Status.REJECTING:
             return False
         if status is Status.MISSING:
-            return has_veto and not is_restless and not proven
-        if is_restless:
-            return status is Status.ACCEPTED
+            return has_veto and not proven
         return not is_late or (has_veto and status is not Status.POSTPONED)
 
     # --- the end of a stage -------------------------------------------------------------------------------------------
@@ -274,8 +286,7 @@ class StageEvaluator:
 
     def _name_gaps(self, statuses: _Statuses, programs: _Programs, seen: observations.Observation) -> tuple[str, ...]:
         def name(*wanted: Status) -> list[str]:
-            own = (one for one in statuses if statuses[one] in wanted and one.digest not in self._restless)
-            return [_list([one], programs) for one in own]
+            return [_list([one], programs) for one in statuses if statuses[one] in wanted]
 
         failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
         ignored = sorted({observations.describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
@@ -293,9 +304,7 @@ class StageEvaluator:
                 "no confirmation from {}": name(Status.MISSING, *unproven),
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
-                "restarted often before the change, so only a rejection would have counted: {}": [
-                    _list([one], programs) for one in statuses if one.digest in self._restless
-                ],
+                "restarted often before the change too, so only a rejection counted: {}": name(Status.RESTLESS),
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
 

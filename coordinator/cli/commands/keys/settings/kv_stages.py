@@ -168,8 +168,10 @@ def follow(console: session.Session, change: staged_changes.Change, *, is_plain:
         say(line)
     if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
-    elif change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED}:
+    elif change.state == staged_changes.WENT_BACK:
         console.message(f"hint: {_ADVICE}")
+    elif change.state == staged_changes.REJECTED:
+        console.message("hint: correct the settings, and run the command again")
     return change
 
 

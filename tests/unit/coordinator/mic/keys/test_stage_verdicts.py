@@ -185,6 +185,24 @@ def test_a_program_that_restarted_often_before_can_only_reject(habit):
     assert Stage(worker, is_last=True).at(1, changed(POD, state="rejected")) == FAIL
 
 
+def test_a_crash_loop_that_has_ended_is_no_habit():
+    stage = Stage(changed(POD, failed_ago_s=(36.0, 33.0, 30.0)), is_last=True)
+    assert stage.at(3, crashed(3, 1, 2, one=POD)) == FAIL
+
+
+def test_a_program_that_restarted_often_is_awaited_during_its_run_and_its_second_attempt():
+    pod = changed(POD, restarts=True)
+    stage = Stage(changed(pod, failed_ago_s=(100.0, 50.0)), is_last=True)
+    again = changed(pod, state="waiting", reason="exited with code 1", failed_ago_s=(1.0,))
+    assert [stage.at(0, pod), stage.at(20, pod), stage.at(40, again)] == [WAIT] * 3
+    assert stage.at(45, changed(pod, state="rejected")) == FAIL
+
+
+def test_a_failed_start_that_has_been_replaced_does_not_cost_its_host_the_veto():
+    stage = Stage(POD, changed(POD, pid=2, state="rejected", expires_s=30.0), is_last=True)
+    assert stage.at(1, changed(POD, state="rejected")) == FAIL
+
+
 @pytest.mark.parametrize(("state", "kind"), [("went_back", FAIL), ("passed", WAIT)])
 def test_the_failures_of_a_change_that_went_back_do_not_excuse_its_repetition(state, kind):
     last = staged_changes.Outcome(id="1", author="ci", state=state, started=WALL - 110, ended=WALL - 49)
