@@ -5,6 +5,7 @@ Invariant: a program can make a change go back only for a fault that it did not 
 
 import enum
 import itertools
+import math
 import statistics
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -15,6 +16,8 @@ from tiercast.api import readers, staged_changes
 REPEAT_S: Final = 600.0  # two failures within this time are no coincidence
 PAUSES: Final = 3.0  # a program that has skipped so many of its usual restarts has stopped restarting
 RETURN_S: Final = 10.0  # after a change has gone back, until its sites have the earlier values again
+Periods = Sequence[tuple[float, float]]
+"""The end and the beginning of each period, in seconds before now."""
 
 
 class Condition(enum.Enum):
@@ -40,6 +43,7 @@ class Baseline(NamedTuple):
     witnesses: list[record.Witness]
     unconfirmed: dict[bytes, str]
     restless: dict[bytes, str]
+    crashing: dict[bytes, str]
     roles: dict[bytes, str]
     conditions: dict[str, Condition]
     is_settled: bool
@@ -49,53 +53,60 @@ class Baseline(NamedTuple):
         return {site for site, one in self.conditions.items() if one in conditions}
 
 
-def find_failed_changes(earlier: Iterable[staged_changes.Outcome], wall: float) -> list[tuple[float, float]]:
-    """Return the periods of the changes that have not passed, as times before `wall`. Their failures are no habit."""
+def find_failed_changes(earlier: Iterable[staged_changes.Outcome], wall: float) -> Periods:
+    """Return the periods of the changes that have not passed. Their failures say nothing about the present values."""
     failed = (one for one in earlier if one.state != staged_changes.PASSED)
     return [(wall - one.ended - RETURN_S, wall - one.started) for one in failed]
 
 
 def take(
-    seen: observations.Observation,
-    folder: str,
-    differences: selection.Differences,
-    failed_changes: Sequence[tuple[float, float]] = (),
+    seen: observations.Observation, folder: str, differences: selection.Differences, failed_changes: Periods = ()
 ) -> Baseline:
     """Return the baseline of the sites in `differences`."""
+    program, process = seen.identify_program, seen.identify_process
     present = [one for one in seen.programs if one.site in differences and not observations.is_job(one)]
-    is_left_out = {*seen.frozen, *seen.invalid_sites}.__contains__
-    concerned = [one for one in present if not is_left_out(one.site) and _reads_change(one, folder, differences)]
+    left_out = {*seen.frozen, *seen.invalid_sites}
+    concerned = [one for one in present if one.site not in left_out and _reads_change(one, folder, differences)]
     reporting = [one for one in concerned if one.state in observations.REPORTING]
-    confirming = {seen.identify_process(one) for one in reporting if one.state == readers.CURRENT}
-    running = [one for one in reporting if not (one.expires_s and seen.identify_process(one) in confirming)]
-    unwell = [one for one in running if one.state != readers.CURRENT or (one.role and one.ready_s is None)]
-    bystanders = [one for one in set(present).difference(concerned) if one.role]
-    unconfirmed = {seen.identify_process(one): one.site for one in (*unwell, *bystanders)}
-    restless = {seen.identify_program(one): one.site for one in concerned if _restarts_often(one, failed_changes)}
-    trusted = [one for one in concerned if seen.identify_process(one) not in unconfirmed]
-    witnesses = {seen.identify_program(one): one for one in trusted if one.state == readers.CURRENT}
+    confirming = {process(one) for one in reporting if one.state == readers.CURRENT}
+    unwell = [one for one in reporting if not _works(one) and not (one.expires_s and process(one) in confirming)]
+    recovering = {one for one in concerned if _is_recovering(one, failed_changes)}
+    bystanders = (one for one in set(present).difference(concerned) if one.role)
+    unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
+    crashing = {program(one): one.site for one in concerned if _is_habit(one.failed_ago_s, failed_changes)}
+    restless = {
+        program(one): one.site
+        for one in concerned
+        if one in recovering or _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes)
+    }
+    trusted = [one for one in concerned if process(one) not in unconfirmed]
+    witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in recovering}
     steady = {one.site for digest, one in witnesses.items() if digest not in restless}
-    witnesses |= {seen.identify_process(one): one for one in unwell if one.state in observations.REJECTIONS}
-    silent = (one for one in concerned if one.role and one.state == readers.SILENT)
+    witnesses |= {process(one): one for one in unwell if one.state in observations.REJECTIONS}
+    silent = (one for one in concerned if one.role and one.state == readers.SILENT and program(one) not in witnesses)
     found: Mapping[Condition, Collection[str]] = {
         Condition.FROZEN: seen.frozen,
         Condition.INVALID: seen.invalid_sites,
         Condition.OFFLINE: seen.offline_sites,
-        Condition.UNHEALTHY: {one.site for one in unwell if one.state not in observations.REJECTIONS}
-        | {one.site for one in silent if seen.identify_program(one) not in witnesses},
+        Condition.UNHEALTHY: {one.site for one in (*unwell, *silent) if one.state not in observations.REJECTIONS},
         Condition.UNREPORTED: differences.keys() - {one.site for one in witnesses.values()},
         Condition.REJECTING: {one.site for one in unwell},
         Condition.RESTLESS: differences.keys() - steady,
     }
+    is_complete = not (seen.incomplete or seen.lacks_clients)
     return Baseline(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
         unconfirmed,
-        restless,
-        {seen.identify_program(one): one.site for one in trusted if one.role},
+        restless | crashing,
+        crashing,
+        {program(one): one.site for one in trusted if one.role},
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
-        not (seen.incomplete or seen.lacks_clients)
-        and all(one.state != readers.WAITING or one.postponed for one in unwell),
+        is_complete and all(one.state != readers.WAITING or one.postponed for one in unwell),
     )
+
+
+def _works(one: readers.Reader) -> bool:
+    return one.state == readers.CURRENT and not (one.role and one.ready_s is None)
 
 
 def _reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
@@ -103,9 +114,18 @@ def _reads_change(one: readers.Reader, folder: str, differences: selection.Diffe
     return any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
 
 
-def _restarts_often(one: readers.Reader, failed_changes: Sequence[tuple[float, float]]) -> bool:
+def _is_within(age_s: float, periods: Periods) -> bool:
+    return any(low_s <= age_s <= high_s for low_s, high_s in periods)
+
+
+def _is_recovering(one: readers.Reader, failed_changes: Periods) -> bool:
+    """A program that an earlier change has brought down has shown no fault with the present values."""
+    is_down = not _works(one) and one.state not in observations.REJECTIONS
+    return is_down and _is_within(min(one.failed_ago_s, default=math.nan), failed_changes)
+
+
+def _is_habit(restarted_ago_s: Iterable[float], failed_changes: Periods) -> bool:
     """Recognise a batch worker or a server that recycles its workers, but not a crash loop that has ended."""
-    recent = (age_s for age_s in (*one.failed_ago_s, *one.replaced_ago_s) if age_s <= REPEAT_S)
-    ages_s = sorted(age_s for age_s in recent if not any(low <= age_s <= high for low, high in failed_changes))
+    ages_s = sorted(age_s for age_s in restarted_ago_s if age_s <= REPEAT_S and not _is_within(age_s, failed_changes))
     pauses_s = [older_s - newer_s for newer_s, older_s in itertools.pairwise(ages_s)]
     return bool(pauses_s) and ages_s[0] <= PAUSES * statistics.median(pauses_s)

@@ -60,7 +60,9 @@ class Record(msgspec.Struct, frozen=True):
     unconfirmed: tuple[bytes, ...] = ()
     """The digests of the processes that had not confirmed the previous values."""
     restless: tuple[bytes, ...] = ()
-    """The digests of the programs that restarted often with the previous values."""
+    """The digests of the programs that restarted often, or were still down, so that a long run cannot be expected."""
+    crashing: tuple[bytes, ...] = ()
+    """Those of them that failed regularly with the previous values."""
     roles: tuple[bytes, ...] = ()
     """The digests of the roles that worked with the previous values, also of those that do not report."""
     deliveries: tuple[int, ...] = ()

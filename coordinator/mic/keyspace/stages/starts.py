@@ -43,7 +43,8 @@ class StageStart:
         unready, waited_s = set() if change.is_in_last_stage else self._differences.keys() - ready, now - self._began_at
         is_blocked = bool(unready) and (change.stage == 1 or not ready)
         if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):
-            text = f"healthy programs at {wording.listing(sorted(unready))}" if unready else "the programs' reports"
+            sites = wording.listing(f"{site} ({baseline.conditions[site].value})" for site in sorted(unready))
+            text = f"healthy programs at {sites}" if unready else "the programs' reports"
             if is_blocked and waited_s >= verdicts.GRACE_S:
                 return verdicts.Verdict(verdicts.Kind.TIME_OUT, f"timed out waiting for {text}")
             return verdicts.Verdict(verdicts.Kind.WAIT, text)
@@ -60,13 +61,13 @@ def _add_baseline(own: record.Record, baseline: baselines.Baseline, unready: set
     stage = stages[index := own.change.stage - 1]
     stages[index] = replace(stage, sites=tuple(site for site in stage.sites if site not in unready), delivered=wall)
     if unready:
-        cause = "not ready when their stage began"
         stages[-1] = replace(stages[-1], sites=tuple(sorted({*stages[-1].sites, *unready})))
-        left[cause] = tuple(sorted({*left.get(cause, ()), *unready}))
+        left[verdicts.NOT_READY] = tuple(sorted({*left.get(verdicts.NOT_READY, ()), *unready}))
     return replace(
         own.with_change(stages=tuple(stages), left_for_last=left),
         witnesses=(*own.witnesses, *(one for one in baseline.witnesses if one.site not in unready)),
         unconfirmed=(*own.unconfirmed, *digests(baseline.unconfirmed)),
         restless=(*own.restless, *digests(baseline.restless)),
+        crashing=(*own.crashing, *digests(baseline.crashing)),
         roles=(*own.roles, *digests(baseline.roles)),
     )

@@ -26,6 +26,7 @@ from tiercast.common import durations, limits, wording
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
 SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
+NOT_READY: Final = "not ready when their stage began"
 
 
 class Kind(enum.Enum):
@@ -34,7 +35,7 @@ class Kind(enum.Enum):
     FAIL = enum.auto()
     TIME_OUT = enum.auto()
     STAY = enum.auto()
-    """The last stage is over, and only programs without a veto reject the change."""
+    """The last stage is over, and only programs without a veto reject the change or have failed twice."""
 
 
 class Verdict(NamedTuple):
@@ -51,7 +52,7 @@ class Status(enum.Enum):
     REJECTING = "an acceptance by {} (the previous values were rejected too)"
     OFFLINE = "{} (offline)"
     FROZEN = "{} (frozen)"
-    SUSPECT = "a stable run of {}, which has failed once"
+    SUSPECT = "a stable run of {} after a failure"
     MISSING = "a report from {}"
     UNREADY = "the readiness of {}"
     UNANSWERED = "an answer from {}"
@@ -77,6 +78,7 @@ class StageEvaluator:
         change = self._change = stored.change
         self._witnesses, self._roles = stored.witnesses, frozenset(stored.roles)
         self._unconfirmed, self._restless = frozenset(stored.unconfirmed), frozenset(stored.restless)
+        self._crashing = frozenset(stored.crashing)
         self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
         self._is_last, self._began_at = change.is_written, now
         stages = change.stages[: change.stage - (not change.is_delivered)]
@@ -120,7 +122,7 @@ class StageEvaluator:
                 return Verdict(Kind.WAIT, text)
             reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
-        return self._conclude(statuses, programs, seen, is_late=is_late)
+        return self._conclude(statuses, programs, seen, now, is_late=is_late)
 
     def _group(self, seen: observations.Observation) -> _Programs:
         """Sort the processes by their digest in the record. Release 0.11.0 stores that of a role's name."""
@@ -138,15 +140,19 @@ class StageEvaluator:
     def _find_veto(self, programs: _Programs, now: float) -> Verdict | None:
         trusted = {key: own for key, own in programs.items() if key not in self._unconfirmed}
         voters = [one for key, own in trusted.items() for one in own if key in self._known or one.role]
-        if rejection := _find_rejection(voters):
-            return rejection
-        for key in trusted.keys() & (self._known | self._roles) - self._restless:
-            for one in trusted[key]:
-                pairs = itertools.pairwise(self._find_failures(one, now))
-                if any(second - first <= baselines.REPEAT_S for first, second in pairs):
-                    return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", one.reason)
-                if one.role_health == role.Health.FAILED:
-                    return Verdict(Kind.FAIL, f"the role {observations.describe(one)} has failed")
+        keys = trusted.keys() & (self._known | self._roles) - self._crashing
+        steady = [one for key in sorted(keys) for one in trusted[key]]
+        if veto := _find_rejection(voters) or self._find_second_failure(steady, now):
+            return veto
+        # An agent before 0.12.0 lists no failures, and a role can also fail without an exit.
+        failed = next((one for one in steady if one.role_health == role.Health.FAILED and not one.failed_ago_s), None)
+        return None if failed is None else Verdict(Kind.FAIL, f"the role {observations.describe(failed)} has failed")
+
+    def _find_second_failure(self, processes: Iterable[readers.Reader], now: float) -> Verdict | None:
+        for one in processes:
+            pairs = itertools.pairwise(self._find_failures(one, now))
+            if any(second - first <= baselines.REPEAT_S for first, second in pairs):
+                return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", one.reason)
         return None
 
     def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
@@ -172,30 +178,30 @@ class StageEvaluator:
         )
         statuses = [best, *earlier]
         if witness.digest in self._restless:
-            statuses = [self._allow_for_habit(status, processes, now) for status in statuses]
-        elif any(self._is_suspect(one, best, now) for one in processes):
+            statuses = [self._allow_for_restarts(status, processes, now) for status in statuses]
+        if any(self._is_suspect(witness, one, best, now) for one in processes):
             statuses.append(Status.SUSPECT)
         worst = min(statuses, key=_RANKS.__getitem__)
         return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
 
-    def _allow_for_habit(self, status: Status, processes: list[readers.Reader], now: float) -> Status:
-        """A program that restarted often must still show a run, unless it goes on restarting. If it is in its second
-        attempt with the values, it may be about to reject them.
-        """
-        if any(one.state == readers.WAITING and one.reason for one in processes):
-            return Status.SUSPECT
+    def _allow_for_restarts(self, status: Status, processes: list[readers.Reader], now: float) -> Status:
+        """A program that restarted often must still show a run, unless it goes on restarting."""
         restarts = ((one, age_s) for one in processes for age_s in (*one.failed_ago_s, *one.replaced_ago_s))
         has_restarted = any(now - age_s >= self._delivered_at[one.site] for one, age_s in restarts)
         is_usual = status is Status.MISSING or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
         return Status.RESTLESS if is_usual else status
 
-    def _is_suspect(self, one: readers.Reader, best: Status, now: float) -> bool:
+    def _is_suspect(self, witness: record.Witness, one: readers.Reader, best: Status, now: float) -> bool:
         """If the process that has failed has no successor, the other processes of its program can take its place."""
+        if witness.digest in self._crashing:  # only a second attempt counts, which may end with a rejection
+            return one.state == readers.WAITING and bool(one.reason)
         if not (failures := self._find_failures(one, now)):
             return False
         if now - failures[-1] < (needed_s := max(SUSPECT_S, self._change.stage_s)):
             return True
-        return _find_uptime_s(one) < needed_s if one.state in observations.REPORTING else best is Status.MISSING
+        if one.state not in observations.REPORTING:
+            return best is Status.MISSING
+        return witness.digest not in self._restless and _find_uptime_s(one) < needed_s
 
     def _evaluate_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Status:
         if obstacle := _find_obstacle(one):
@@ -207,8 +213,9 @@ class StageEvaluator:
         up_s = _find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
             return Status.RESTARTED
-        needed_s = after_restart_s if one.restarts else self._stage_s
-        return Status.ACCEPTED if is_own and accepted_s < needed_s else Status.PASSED
+        if not is_own or accepted_s >= (after_restart_s if one.restarts else self._stage_s):
+            return Status.PASSED
+        return Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
 
     def _extend_deadline(
         self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
@@ -245,7 +252,7 @@ class StageEvaluator:
             if witness.site not in self._own_sites:  # the witness has passed its own stage
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
-        has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._restless
+        has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._crashing
         if is_absent or is_restless or status is Status.REJECTING:
             return False
         if status is Status.MISSING:
@@ -255,7 +262,7 @@ class StageEvaluator:
     # --- the end of a stage -------------------------------------------------------------------------------------------
 
     def _conclude(
-        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, *, is_late: bool
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float, *, is_late: bool
     ) -> Verdict:
         """Decide about a stage that waits for no witness."""
         own = (one for one in statuses if self._is_last or one.site in self._own_sites)
@@ -268,7 +275,11 @@ class StageEvaluator:
         if seen.requested_at < self._began_at + self._stage_s:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
         summary, notes = self._summarise(passed, seen), self._name_gaps(statuses, programs, seen)
-        if self._is_last and (late := _find_rejection([one for one in seen.programs if one.site not in seen.frozen])):
+        unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
+        steady = (
+            one for key in sorted(programs) for one in programs[key] if seen.identify_program(one) not in self._crashing
+        )
+        if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(steady, now)):
             return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
         return Verdict(Kind.PASS, summary, notes=notes)
 
@@ -304,7 +315,15 @@ class StageEvaluator:
                 "no confirmation from {}": name(Status.MISSING, *unproven),
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
-                "restarted often before the change too, so only a rejection counted: {}": name(Status.RESTLESS),
+                "no stable run, as before the change: {}": name(Status.RESTLESS),
+                "ignored the failures of {}, which also failed with the previous values": sorted(
+                    {
+                        observations.describe(one)
+                        for one in seen.programs
+                        if seen.identify_program(one) in self._crashing
+                    }
+                ),
+                f"{NOT_READY}, and so in the last stage: {{}}": list(self._change.left_for_last.get(NOT_READY, ())),
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
 

@@ -480,7 +480,7 @@ async def test_a_change_that_only_programs_without_a_veto_reject_stays_and_fails
     done = await world.kv_apply(wrong, SECTIONS, "--auto-revert", "--stage-time", "0s")
     assert (done.exit, done.out.splitlines()[-3:-1]) == (5, [
         "stage 1 of 1: rejected by till on b1-a and 4 other programs: 13 is unlucky",
-        "the change stays in the folder, because no rejecting program had confirmed the previous values",
+        "the change stays in the folder, because no failing program had confirmed the previous values",
     ])  # fmt: skip
     assert await world.everywhere("printer/paper") == [WRONG] * 5
     history = await world.tiercast("kv", "history", "till/", "--prefix")

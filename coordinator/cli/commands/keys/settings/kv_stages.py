@@ -25,10 +25,11 @@ _UNCONFIRMED: Final = {
     readers.INVALID_SITE: "the site has no valid earlier values",
     readers.SILENT: "no recent report",
 }
-_ADVICE: Final = (
-    "correct the settings, and run the command again; if the values are right and the program is at fault, a plain "
-    "apply (without --stages and --auto-revert) passes"
-)
+_ADVICE: Final = {
+    staged_changes.REJECTED: "correct the settings, and run the command again",
+    staged_changes.WENT_BACK: "correct the settings, and run the command again; if the values are right and the "
+    "program is at fault, a plain apply (without --stages and --auto-revert) passes",
+}
 _EXITS: Final = {staged_changes.PASSED: exits.Exit.OK, staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED}
 _ENDINGS: Final = {
     staged_changes.PASSED: "has passed",
@@ -110,7 +111,7 @@ def _describe_return(change: staged_changes.Change) -> Iterator[str]:
     if change.state == staged_changes.STUCK:
         yield "the change could not go back, so its values are still in the folder"
     elif change.state == staged_changes.REJECTED:
-        yield "the change stays in the folder, because no rejecting program had confirmed the previous values"
+        yield "the change stays in the folder, because no failing program had confirmed the previous values"
     elif change.is_written:
         yield f"went back everywhere; the folder had the change from revision {change.revision}"
     elif reached and change.state == staged_changes.SUPERSEDED:
@@ -168,10 +169,8 @@ def follow(console: session.Session, change: staged_changes.Change, *, is_plain:
         say(line)
     if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
-    elif change.state == staged_changes.WENT_BACK:
-        console.message(f"hint: {_ADVICE}")
-    elif change.state == staged_changes.REJECTED:
-        console.message("hint: correct the settings, and run the command again")
+    elif change.state in _ADVICE:
+        console.message(f"hint: {_ADVICE[change.state]}")
     return change
 
 

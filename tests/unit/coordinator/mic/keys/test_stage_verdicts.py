@@ -176,13 +176,39 @@ def test_pods_that_crash_and_return_under_new_names_never_pass():
     assert (set(kinds[:-1]), kinds[-1]) == ({WAIT}, TIME_OUT)
 
 
-@pytest.mark.parametrize("habit", ["failed_ago_s", "replaced_ago_s"])
-def test_a_program_that_restarted_often_before_can_only_reject(habit):
-    worker = changed(POD, **{habit: (100.0, 50.0)})
+def test_a_program_that_failed_regularly_before_can_only_reject():
+    worker = changed(POD, failed_ago_s=(100.0, 50.0))
     stage = Stage(worker, is_last=True)
     assert [stage.at(now, crashed(now, 1, 2, 3, one=POD)) for now in (4, 10)] == [WAIT, PASS]
-    assert "restarted often" in stage.notes
+    assert "ignored the failures of shop on pod-1" in stage.notes
     assert Stage(worker, is_last=True).at(1, changed(POD, state="rejected")) == FAIL
+
+
+def test_a_server_that_recycles_its_workers_needs_no_long_run_but_its_failures_count():
+    good, wrong = (Stage(changed(POD, replaced_ago_s=(8.0, 4.0)), is_last=True) for _ in range(2))
+    worker = changed(POD, replaced_ago_s=(5.0, 1.0), running_s=1.0)
+    assert [good.at(now, worker) for now in (2, 10)] == [WAIT, PASS]
+    assert [wrong.at(20, crashed(20, 1, one=worker)), wrong.at(30, crashed(30, 1, 29, one=worker))] == [WAIT, FAIL]
+
+
+@pytest.mark.parametrize(
+    ("one", "down"), [(POD, {"state": "failed"}), (ROLE, {"role_health": "failed", "ready_s": None})]
+)
+def test_a_program_that_the_previous_change_has_brought_down_keeps_its_veto(one, down):
+    def begin():
+        last = staged_changes.Outcome(id="1", author="ci", state="went_back", started=WALL - 40, ended=WALL - 2)
+        return Stage(changed(one, failed_ago_s=(9.0, 6.0, 3.0), **down), is_last=True, earlier=(last,))
+
+    stage = begin()
+    assert stage.at(20, changed(crashed(20, -3, 19, one=one), **down)) == WAIT
+    assert stage.at(40, crashed(40, -3, 19, 39, one=one)) == FAIL
+    assert (stage := begin()).at(10) == PASS
+    assert "no stable run, as before the change" in stage.notes
+
+
+def test_two_failures_of_a_program_without_a_veto_fail_the_command():
+    stage = Stage(is_last=True)
+    assert (stage.at(10, crashed(10, 1, 9, one=POD)), "has failed twice" in stage.verdict.text) == (STAY, True)
 
 
 def test_a_crash_loop_that_has_ended_is_no_habit():
