@@ -28,7 +28,7 @@ def format_place(change: site_values.ValueChange | site_values.Loss) -> str:
 def format_author(change: site_values.ValueChange) -> str:
     if change.author is None:
         return " (last changed by an unknown account)"
-    return change.author and wording.escape_line_breaks(f" (last changed by {change.author})")
+    return change.author and wording.escape_line_breaks(f" (last changed by {change.author.strip('()')})")
 
 
 def describe_losses(effect: site_values.Effect) -> list[str]:
