@@ -125,7 +125,7 @@ class Program:
         if self.is_restarted:
             self.fallback.on_failure("the program has failed", now)
         else:
-            self.table.end(self.key)
+            self.table.end(self.key, now)
         self.start_at, self.ready_at, self.exit_at, self.ready_since = now + RESTART_S, math.inf, math.inf, None
 
     def _scale(self, now):

@@ -72,7 +72,8 @@ class Leader:
             return False
 
     def disconnect(self, connection: str, *, by_client: bool) -> None:
-        self._ctx.component(kv_readers.Reports).table.disconnect(connection, by_client=by_client)
+        table = self._ctx.component(kv_readers.Reports).table
+        table.disconnect(connection, by_client=by_client, now=self._ctx.clock.monotonic())
 
     def count(self, verb: str, code: str) -> None:
         self._requests[verb if verb in _COUNTED else "unknown", code] += 1

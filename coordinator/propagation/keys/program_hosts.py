@@ -31,8 +31,8 @@ class Host:
         """When a process was replaced without a failure. One round of replacements counts once."""
         self._running: dict[Key, float] = {}
         """When each process would fall silent."""
-        self._ended: dict[Key, float] = {}
-        """When each of the processes had started that have ended and have no successor yet."""
+        self._ended: dict[Key, tuple[float, float]] = {}
+        """The start and the end of each process that has no successor yet."""
 
     @property
     def has_process(self) -> bool:
@@ -44,17 +44,18 @@ class Host:
         if announces_failure(ack) and (previous is None or not announces_failure(previous) or ack.rejected):
             self.failures = (*self.failures, now)[-KEPT:]
         if previous is None and self._ended:
-            started_at, self._ended = max(self._ended.values()), {}
+            started_at, ended_at = map(max, zip(*self._ended.values(), strict=True))
+            self._ended = {}
             if not (ack.restarts or any(now < until for until in self._running.values())):
-                self.failures = (*self.failures, now)[-KEPT:]
+                self.failures = (*self.failures, ended_at)[-KEPT:]
             elif started_at >= max(self.replacements, default=-math.inf):
                 self.replacements = (*self.replacements, now)[-KEPT:]
         self._running[key] = silent_at
 
-    def on_end(self, key: Key, ack: readers.Ack, started_at: float) -> None:
+    def on_end(self, key: Key, ack: readers.Ack, started_at: float, ended_at: float) -> None:
         """Record the end of a process, given its last report."""
         if self._running.pop(key, None) is not None and not announces_failure(ack):
-            self._ended[key] = started_at
+            self._ended[key] = started_at, ended_at
 
     def forget(self, key: Key) -> None:
         self._running.pop(key, None)

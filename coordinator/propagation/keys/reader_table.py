@@ -214,24 +214,24 @@ class Table:
         if self._put(key, entry, is_listed=not ack.closed):
             host.on_report(key, ack, None if old is None else old.ack, now, entry.silent_at)
             if ack.closed:
-                host.on_end(key, ack, entry.first_reported_at)
+                host.on_end(key, ack, entry.first_reported_at, now)
         return key
 
-    def end(self, key: Key) -> None:
+    def end(self, key: Key, now: float) -> None:
         """Record that a process has ended without a last report."""
         if key[0] in self._by_account and (entry := self._by_account[key[0]].get(key)) is not None:
             self._unlist(key)
             entry.silent_at = entry.reported_at
-            _end_process(key, entry)
+            _end_process(key, entry, now)
 
-    def disconnect(self, connection: str, *, by_client: bool) -> None:
+    def disconnect(self, connection: str, *, by_client: bool, now: float = 0.0) -> None:
         """Record the end of a connection. Some servers end their workers without a last report, so a program that has
         closed its connection and does not report again has left, whereas one that has timed out is silent.
         """
         if (ended := self.connections.pop(connection, None)) is not None:
             ended.has_ended, ended.was_closed_by_client = True, by_client
             for key in ended.keys if by_client else ():
-                _end_process(key, self._by_account[key[0]][key])
+                _end_process(key, self._by_account[key[0]][key], now)
 
     def find(self, folders: Mapping[str, FolderSummary], now: float) -> Iterator[Found]:
         """Yield the programs of these folders.
@@ -338,9 +338,9 @@ def _failed_start(ack: readers.Ack, old: Entry | None, last: Entry | None, now: 
     return entry
 
 
-def _end_process(key: Key, entry: Entry) -> None:
+def _end_process(key: Key, entry: Entry, now: float) -> None:
     if entry.host is not None:
-        entry.host.on_end(key, entry.ack, entry.first_reported_at)
+        entry.host.on_end(key, entry.ack, entry.first_reported_at, max(now, entry.reported_at))
 
 
 def _ages(times: Iterable[float], now: float) -> tuple[float, ...]:

@@ -140,7 +140,7 @@ class LocalReaders:
                 self._known.remove(key)
                 if entry.ack.role:
                     self._expect(entry.ack.role, key[1], _Expected(entry.reported_at, entry.silent_at))
-                self._table.end(key)
+                self._table.end(key, self._clock.monotonic())
 
     async def respond(self, query: reader_table.Query) -> reader_table.ServerReaders:
         """List the programs as soon as the copy has the revision and no program is waiting, or after `wait_s`."""

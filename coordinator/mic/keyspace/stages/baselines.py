@@ -74,21 +74,19 @@ def take(
     bystanders = (one for one in set(present).difference(concerned) if one.role)
     unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
     crashing = {program(one): one.site for one in concerned if _is_habit(one.failed_ago_s, failed_changes)}
-    restless = {
-        program(one): one.site
-        for one in concerned
-        if one in recovering or _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes)
-    }
+    restarting = (one for one in concerned if _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes))
+    restless = {program(one): one.site for one in restarting} | crashing
     trusted = [one for one in concerned if process(one) not in unconfirmed]
     witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in recovering}
     steady = {one.site for digest, one in witnesses.items() if digest not in restless}
     witnesses |= {process(one): one for one in unwell if one.state in observations.REJECTIONS}
     silent = (one for one in concerned if one.role and one.state == readers.SILENT and program(one) not in witnesses)
+    unhealthy = *unwell, *silent, *recovering
     found: Mapping[Condition, Collection[str]] = {
         Condition.FROZEN: seen.frozen,
         Condition.INVALID: seen.invalid_sites,
         Condition.OFFLINE: seen.offline_sites,
-        Condition.UNHEALTHY: {one.site for one in (*unwell, *silent) if one.state not in observations.REJECTIONS},
+        Condition.UNHEALTHY: {one.site for one in unhealthy if one.state not in observations.REJECTIONS},
         Condition.UNREPORTED: differences.keys() - {one.site for one in witnesses.values()},
         Condition.REJECTING: {one.site for one in unwell},
         Condition.RESTLESS: differences.keys() - steady,
@@ -97,7 +95,7 @@ def take(
     return Baseline(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
         unconfirmed,
-        restless | crashing,
+        restless,
         crashing,
         {program(one): one.site for one in trusted if one.role},
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},

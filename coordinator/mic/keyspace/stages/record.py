@@ -60,7 +60,7 @@ class Record(msgspec.Struct, frozen=True):
     unconfirmed: tuple[bytes, ...] = ()
     """The digests of the processes that had not confirmed the previous values."""
     restless: tuple[bytes, ...] = ()
-    """The digests of the programs that restarted often, or were still down, so that a long run cannot be expected."""
+    """The digests of the programs that restarted often before the change, and may never show a long run."""
     crashing: tuple[bytes, ...] = ()
     """Those of them that failed regularly with the previous values."""
     roles: tuple[bytes, ...] = ()

@@ -178,17 +178,20 @@ class StageEvaluator:
         )
         statuses = [best, *earlier]
         if witness.digest in self._restless:
-            statuses = [self._allow_for_restarts(status, processes, now) for status in statuses]
+            statuses = [self._allow_for_restarts(witness, status, processes, now) for status in statuses]
         if any(self._is_suspect(witness, one, best, now) for one in processes):
             statuses.append(Status.SUSPECT)
         worst = min(statuses, key=_RANKS.__getitem__)
         return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
 
-    def _allow_for_restarts(self, status: Status, processes: list[readers.Reader], now: float) -> Status:
+    def _allow_for_restarts(
+        self, witness: record.Witness, status: Status, processes: list[readers.Reader], now: float
+    ) -> Status:
         """A program that restarted often must still show a run, unless it goes on restarting."""
         restarts = ((one, age_s) for one in processes for age_s in (*one.failed_ago_s, *one.replaced_ago_s))
         has_restarted = any(now - age_s >= self._delivered_at[one.site] for one, age_s in restarts)
-        is_usual = status is Status.MISSING or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
+        is_between_runs = status is Status.MISSING and (has_restarted or witness.digest in self._crashing)
+        is_usual = is_between_runs or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
         return Status.RESTLESS if is_usual else status
 
     def _is_suspect(self, witness: record.Witness, one: readers.Reader, best: Status, now: float) -> bool:
@@ -315,8 +318,8 @@ class StageEvaluator:
                 "no confirmation from {}": name(Status.MISSING, *unproven),
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
-                "no stable run, as before the change: {}": name(Status.RESTLESS),
-                "ignored the failures of {}, which also failed with the previous values": sorted(
+                "restarts its processes regularly, so no long run was awaited: {}": name(Status.RESTLESS),
+                "ignored the exits of {}, which also restarted regularly before the change": sorted(
                     {
                         observations.describe(one)
                         for one in seen.programs

@@ -24,9 +24,9 @@ class Processes:
         if how == "last report":
             self.report(name, host, closed=True)
         elif how == "connection":
-            self.table.disconnect(name, by_client=True)
+            self.table.disconnect(name, by_client=True, now=self.now)
         else:
-            self.table.end(("team", FOLDER, name))
+            self.table.end(("team", FOLDER, name), self.now)
 
     def listed(self):
         found = self.table.find({FOLDER: reader_table.FolderSummary(7, 7, 1)}, self.now)
@@ -52,6 +52,16 @@ def test_each_successor_on_the_same_host_is_a_failure_which_stays_known_without_
     assert [one.state for one in processes.table.find_ended(FOLDER, processes.now)] == ["failed"]
     processes.table.expire(processes.now + reader_table.FORGET_S)
     assert not list(processes.table.find_ended(FOLDER, processes.now))
+
+
+@pytest.mark.parametrize("how", ["last report", "connection", "agent"])
+def test_a_failure_dates_from_the_end_of_the_process_and_not_from_its_successor(processes, how):
+    processes.report("a")
+    processes.now += 10
+    processes.end("a", how)
+    processes.now += 29
+    processes.report("b")
+    assert [one.failed_ago_s for one in processes.listed() if one.running_s == 0] == [(30.0,)]
 
 
 def test_a_new_connection_or_a_pod_with_another_name_is_no_failure(processes):

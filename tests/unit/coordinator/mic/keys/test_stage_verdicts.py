@@ -180,7 +180,7 @@ def test_a_program_that_failed_regularly_before_can_only_reject():
     worker = changed(POD, failed_ago_s=(100.0, 50.0))
     stage = Stage(worker, is_last=True)
     assert [stage.at(now, crashed(now, 1, 2, 3, one=POD)) for now in (4, 10)] == [WAIT, PASS]
-    assert "ignored the failures of shop on pod-1" in stage.notes
+    assert "ignored the exits of shop on pod-1" in stage.notes
     assert Stage(worker, is_last=True).at(1, changed(POD, state="rejected")) == FAIL
 
 
@@ -202,8 +202,8 @@ def test_a_program_that_the_previous_change_has_brought_down_keeps_its_veto(one,
     stage = begin()
     assert stage.at(20, changed(crashed(20, -3, 19, one=one), **down)) == WAIT
     assert stage.at(40, crashed(40, -3, 19, 39, one=one)) == FAIL
-    assert (stage := begin()).at(10) == PASS
-    assert "no stable run, as before the change" in stage.notes
+    stage = begin()
+    assert [stage.at(10), stage.at(310)] == [WAIT, TIME_OUT]
 
 
 def test_two_failures_of_a_program_without_a_veto_fail_the_command():
