@@ -65,10 +65,12 @@ class Pod:
 
     def report(self, now, *, is_closed=False):
         turn, self.summary, self.number = self.taker.describe(now), self.taker.summarize(now), self.number + 1
+        service, in_use = self.service, self.fallback.in_use
+        revision = 0 if in_use is None else service.revision if in_use is service.newest else 1
         ack = readers.Ack(
-            prefix="/kv/shop/", id=self.name, host=self.name, number=self.number, turn=turn, closed=is_closed
-        )
-        service = self.service
+            prefix="/kv/shop/", id=self.name, host=self.name, number=self.number, turn=turn, closed=is_closed,
+            revision=revision,
+        )  # fmt: skip
         service.table.report("shop", ack, now)
         acked = turn_grants.answer(service.table, "shop", ack, now, is_collecting=now < service.collected_at)
         self.report_at = now + acked.next_s
@@ -82,6 +84,7 @@ class Service:
     def __init__(self, size):
         self.now, self.collected_at, self.table, self.lost_responses = 0.0, 0.0, reader_table.Table(), 0
         self.good = self.newest = Values({"KIND": "good"}, "0")
+        self.revision = 2
         self.pods, self.added, self.stopped_for = [], 0, collections.defaultdict(set)
         for _ in range(size):
             self.add_pod()
@@ -95,7 +98,16 @@ class Service:
 
     def change(self, kind):
         number = str(int(self.newest.digest) + 1)
-        self.newest = Values({"KIND": kind, "NUMBER": number}, number)
+        self.write(Values({"KIND": kind, "NUMBER": number}, number))
+
+    def write(self, values):
+        self.newest, self.revision = values, self.revision + 1
+
+    def find_confirming_pods(self):
+        """Return the pods that `--wait` would count as using the newest values."""
+        found = self.table.find({"/kv/shop/": reader_table.FolderSummary(self.revision, self.revision, 0)}, self.now)
+        names = {one.entry.ack.id for one in found if one.state == readers.CURRENT}
+        return [pod for pod in self.pods if pod.name in names]
 
     def fail_over(self):
         """The pods find the new leader at different times."""

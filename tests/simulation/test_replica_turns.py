@@ -25,7 +25,7 @@ def perform(service, step, index):
     pod = service.pods[index % len(service.pods)]
     match step:
         case "back":
-            service.newest = service.good
+            service.write(service.good)
         case "failover":
             service.fail_over()
         case "lose_responses":
@@ -71,6 +71,20 @@ def test_every_replica_gets_good_values_after_the_faults_have_ended(size, steps)
     service.change("good")
     service.wait(reader_table.SILENT_S + 30 + size * 10)
     assert service.is_converged
+
+
+@hypothesis.given(
+    strategies.sampled_from([1, 3, 8]),
+    draw_steps("good", *NEVER_READY, "back", "failover", "lose_responses", "replace"),
+)
+def test_no_replica_confirms_while_it_runs_old_values(size, steps):
+    service = replica_turns.Service(size)
+    assert service.find_confirming_pods() == service.pods
+    for step, index, pause_s in steps:
+        perform(service, step, index)
+        for _ in range(round(pause_s / replica_turns.TICK_S)):
+            service.wait(replica_turns.TICK_S)
+            assert all(pod.fallback.running is service.newest for pod in service.find_confirming_pods())
 
 
 @pytest.mark.parametrize("kind", [*NEVER_READY, "exits_soon"])
