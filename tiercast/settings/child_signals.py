@@ -2,7 +2,8 @@
 
 A child inherits the signal mask of the thread that starts it, and `subprocess` has no hook that runs in the child.
 While the thread takes signals, SIGTERM can kill a worker that has blocked it. The thread therefore takes them only
-within the system call that starts the child. It sees that call as a profiler does, which patches nothing.
+within the system call that starts the child. It sees that call as a profiler does, which patches nothing. Setting a
+profiler costs more than a whole conversion, so a model without code of its own gets none.
 """
 
 import contextlib
@@ -12,13 +13,38 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final, get_origin
+
+import msgspec
 
 from tiercast.connection.portable import threads
 from tiercast.settings import model_fields
 
 _MODULES: Final = frozenset({"posix", "_posixsubprocess"})
 _CALLS: Final = frozenset({"fork", "forkpty", "fork_exec", "posix_spawn", "posix_spawnp", "system"})
+_PYDANTIC_HOOKS: Final = ("function", "default_factory", "post_init", "custom_init", "missing")
+_MSGSPEC_HOOKS: Final = ("__post_init__", "__attrs_attrs__", "_missing_")
+
+
+def has_own_code(model: type, core_schema: Any) -> bool:  # noqa: ANN401 pydantic is optional
+    """Return whether a conversion may call the program's code. `core_schema` is None if msgspec reads the model."""
+    if core_schema is not None:
+        return any(part.get(hook) for part in model_fields.core_parts(core_schema) for hook in _PYDANTIC_HOOKS)
+    pending: list[object] = [msgspec.inspect.type_info(model)]
+    visited = set()
+    while pending:
+        if isinstance(part := pending.pop(), tuple):
+            pending += part
+        elif isinstance(part, msgspec.inspect.Type | msgspec.inspect.Field) and id(part) not in visited:
+            visited.add(id(part))
+            kind = getattr(part, "cls", object)
+            bases = (base for base in getattr(get_origin(kind) or kind, "__mro__", ()) if base.__module__ != "enum")
+            has_hook = any(hook in vars(base) for base in bases for hook in _MSGSPEC_HOOKS)
+            has_factory = getattr(part, "default_factory", list) not in (msgspec.NODEFAULT, list, dict, set)
+            if has_hook or has_factory or isinstance(part, msgspec.inspect.CustomType):
+                return True
+            pending += msgspec.structs.astuple(part)
+    return False
 
 
 @contextlib.contextmanager

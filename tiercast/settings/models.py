@@ -4,6 +4,7 @@ pydantic only if the program has imported it.
 Invariant: if the settings have secrets, no error or warning quotes a value.
 """
 
+import contextlib
 import dataclasses
 import sys
 import types
@@ -96,6 +97,8 @@ class Model(Generic[_M]):
         self._shape, self._gets_secrets = key_shapes.Shape(self._schema), has_secrets
         self._has_sources = any(model_schemas.BASE_SETTINGS in part for part in model_fields.core_parts(self._schema))
         self.has_secrets = has_secrets or self._shape.holds_secret or self._has_sources
+        has_code = self._has_sources or child_signals.has_own_code(model, self._library.core_schema)
+        self._allow_children = child_signals.unblocked if has_code else contextlib.nullcontext
         self._used: dict[str, bool] = {}
         self._last_reading: tuple[Mapping[str, str], dict[str, Any]] | None = None
         """The texts of the last conversion with their first reading, which `warnings` needs too."""
@@ -130,7 +133,7 @@ class Model(Generic[_M]):
                 if self._ignores_unknown:
                     _find_unknown(document, self._shape, remove=True)
                 try:
-                    with model_fields.converting() as self._notes, child_signals.unblocked():
+                    with model_fields.converting() as self._notes, self._allow_children():
                         settings = self._validate(document)
                 except Exception as error:  # noqa: BLE001 a model's own validator may raise anything
                     faults = faults or list(reasons.explain(error, self._validators, has_secrets=self.has_secrets))
