@@ -22,7 +22,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from tiercast.common import limits
+from tiercast.common import backoff, limits
 
 SETTLE_S = 0.5  # so that the puts of one script cause one restart
 LONGEST_SETTLE_S = 2.0  # keys that never stop changing still reach the program
@@ -242,7 +242,7 @@ class Fallback(Generic[V]):
             return Verdict.UNRELATED
         self.in_use = None
         if _same(failed, self.newest):
-            self.failure = Failure(reason, min(limits.PROBATION_S, 2 * ready_s + MARGIN_S))
+            self.failure = Failure(reason, backoff.proof_s(ready_s, MARGIN_S))
             is_first, self._has_newest_failed = not self._has_newest_failed, True
             if can_fall_back and is_first and not is_late:
                 return Verdict.TRY_AGAIN

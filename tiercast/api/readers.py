@@ -89,7 +89,9 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     role: _Name = ""
     """The role that runs the program. Only a server agent reads this field."""
     callback_error: _Name = ""
-    """The type of the exception with which the program's last callback for a change has failed."""
+    """The type of the exception with which the program's last callback for a change has failed. In the last report, it
+    is that of the exception with which the process ends.
+    """
     postponed: _Name = ""
     """Why the program has not tried the latest keys yet, such as a freeze."""
     secrets: SecretsInUse | None = None
@@ -168,6 +170,8 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """How long a waiting program may take to become ready after a restart, or 0 if that is not known."""
     failed_ago_s: tuple[float, ...] = ()
     """The times since the program's last failures on this host, oldest first."""
+    failure_causes: tuple[str, ...] = ()
+    """What is known about the cause of each of these failures, such as an exit code or the type of an exception."""
     replaced_ago_s: tuple[float, ...] = ()
     """The times since the program has last replaced processes on this host without failing, as for recycled workers."""
     is_unobserved: bool = False

@@ -3,6 +3,8 @@
 import itertools
 from collections.abc import Iterator
 
+from tiercast.common import limits
+
 _DOUBLINGS_MAX = 64  # enough to reach any limit, and far below the exponent at which a float overflows
 
 
@@ -16,3 +18,8 @@ def delays_s(first_s: float, limit_s: float) -> Iterator[float]:
     `limit_s`.
     """
     return (delay_s(failures, first_s, limit_s) for failures in itertools.count())
+
+
+def proof_s(failed_after_s: float, margin_s: float) -> float:
+    """Return how long the next attempt of a program must run to show that it does not fail in the same way."""
+    return min(2 * failed_after_s + margin_s, limits.PROBATION_S)

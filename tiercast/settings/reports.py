@@ -72,6 +72,7 @@ class Reporter:
         self._wake = threading.Lock()
         """Released to wake the thread. Unlike an `Event`, it is safe in a signal handler."""
         self._must_repeat = self._keeps_rejection = False
+        self._fatal_error = ""
         self.needs_response = bool(os.environ.get(SITE_VARIABLE))
         """Whether a response may have a warning about the site's own values, or grant a turn."""
         self._failures, self._next_at = 0, 0.0
@@ -112,7 +113,7 @@ class Reporter:
     def close(self, *, has_failed: bool = False) -> None:
         """Send the last report. It has a rejection or a reason only if that is why the program ends."""
         if not self.is_closed:
-            self._keeps_rejection, self.is_closed = has_failed, True
+            self._keeps_rejection, self._fatal_error, self.is_closed = has_failed, _find_fatal_error(), True
             self._interrupt_wait()
             if has_failed:
                 self._start_once()
@@ -133,7 +134,8 @@ class Reporter:
     def _next_ack(self, *, is_last: bool = False) -> readers.Ack:
         number, status = next(self._numbers), self._get_status()  # in this order, so a higher number is never older
         self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
-        status = Status(restarts=status.restarts) if is_last and not self._keeps_rejection else status
+        if is_last and not self._keeps_rejection:
+            status = Status(restarts=True) if status.restarts else Status(callback_error=self._fatal_error)
         ack = readers.Ack(
             prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
@@ -281,6 +283,12 @@ def after_last_reports(client: object, action: Callable[[], None]) -> None:
     pending = [one for one in _running_reporters() if one.client is client and one.is_closed]
     if not pending or not threads.start_optional("close", wait_and_act):
         action()
+
+
+def _find_fatal_error() -> str:
+    """Return the type of the exception that is leaving a `with` block, or that has ended the main thread."""
+    error = sys.exception() or getattr(sys, "last_value", None)
+    return "" if error is None or (isinstance(error, SystemExit) and not error.code) else type(error).__name__
 
 
 def _fit(text: str) -> str:

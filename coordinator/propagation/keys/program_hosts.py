@@ -7,16 +7,31 @@ rolling deployment therefore causes no failure, and neither does a server that r
 """
 
 import math
+from typing import NamedTuple
 
 from tiercast.api import readers
+from tiercast.common import limits
 
 KEPT = 10  # failures; a verdict needs only the last few
 Key = tuple[str, ...]
 
 
+class Failure(NamedTuple):
+    at: float
+    cause: str
+
+
 def announces_failure(ack: readers.Ack) -> bool:
     """Return whether a supervisor reports that its program has failed, and is not running with other values."""
     return bool(ack.reason and not ack.rejected) or bool(ack.restarts and ack.closed and ack.rejected)
+
+
+def _describe_end(last: readers.Ack) -> str:
+    if not last.closed:
+        return "the process was killed, or has ended abruptly"
+    if last.callback_error:
+        return f"the process has ended with {last.callback_error[: limits.NAME_CHARACTERS]}"
+    return "the process has exited by itself, with an unknown exit code"
 
 
 class Host:
@@ -26,12 +41,12 @@ class Host:
 
     def __init__(self, first: readers.Ack) -> None:
         self.last_ack = first
-        self.failures: tuple[float, ...] = ()
+        self.failures: tuple[Failure, ...] = ()
         self.replacements: tuple[float, ...] = ()
         """When a process was replaced without a failure. One round of replacements counts once."""
         self._running: dict[Key, float] = {}
         """When each process would fall silent."""
-        self._ended: dict[Key, tuple[float, float]] = {}
+        self._ended: dict[Key, tuple[float, Failure]] = {}
         """The start and the end of each process that has no successor yet."""
 
     @property
@@ -42,12 +57,12 @@ class Host:
         """`previous` is the last report of the same process."""
         self.last_ack = ack
         if announces_failure(ack) and (previous is None or not announces_failure(previous) or ack.rejected):
-            self.failures = (*self.failures, now)[-KEPT:]
+            self.failures = (*self.failures, Failure(now, ""))[-KEPT:]
         if previous is None and self._ended:
-            started_at, ended_at = map(max, zip(*self._ended.values(), strict=True))
+            started_at, last_end = map(max, zip(*self._ended.values(), strict=True))
             self._ended = {}
             if not (ack.restarts or any(now < until for until in self._running.values())):
-                self.failures = (*self.failures, ended_at)[-KEPT:]
+                self.failures = (*self.failures, last_end)[-KEPT:]
             elif started_at >= max(self.replacements, default=-math.inf):
                 self.replacements = (*self.replacements, now)[-KEPT:]
         self._running[key] = silent_at
@@ -55,7 +70,7 @@ class Host:
     def on_end(self, key: Key, ack: readers.Ack, started_at: float, ended_at: float) -> None:
         """Record the end of a process, given its last report."""
         if self._running.pop(key, None) is not None and not announces_failure(ack):
-            self._ended[key] = started_at, ended_at
+            self._ended[key] = started_at, Failure(ended_at, _describe_end(ack))
 
     def forget(self, key: Key) -> None:
         self._running.pop(key, None)

@@ -20,11 +20,12 @@ import msgspec
 
 from coordinator.propagation.keys import program_hosts
 from tiercast.api import readers
-from tiercast.common import key_names, limits
+from tiercast.common import backoff, key_names, limits
 
 SILENT_S = 2 * readers.REPORT_S + readers.ATTEMPT_S  # one report may be lost
 FORGET_S = 600.0
 LASTING_S = 60.0  # a rejection that is corrected sooner needs no attention
+REPORT_DELAY_S = readers.ATTEMPT_S  # by which the report of a failure can be late
 RESTART_FACTOR = 2.5  # supervisors double the pause between the starts of a failing program
 RESTART_S = 330.0  # Kubernetes waits up to five minutes before it starts a failing program again
 PER_ACCOUNT = limits.KV_WATCHES  # each program has a watch
@@ -156,13 +157,14 @@ class Found(NamedTuple):
 
     def describe(self, now: float) -> readers.Reader:
         ack, host, carrier = self.entry.ack, self.entry.host, self.entry.connection
+        failures = host.failures if host else ()
         return readers.Reader(
             prefix=ack.prefix, host=ack.host, program=ack.program, pid=ack.pid, state=self.state, revision=ack.revision,
             rejected=ack.rejected, reason=ack.reason, age_s=round(now - self.entry.reported_at, 1), role=ack.role,
             callback_error=ack.callback_error, postponed=ack.postponed, expires_s=self.expires_s,
             has_old_secrets=self.has_old_secrets, account=self.key[0], restarts=ack.restarts,
             running_s=max(0.0, now - self.entry.first_reported_at), is_unobserved=carrier is None or carrier.has_ended,
-            failed_ago_s=_ages(host.failures, now) if host else (),
+            failed_ago_s=_ages((one.at for one in failures), now), failure_causes=tuple(one.cause for one in failures),
             replaced_ago_s=_ages(host.replacements, now) if host else (),
             awaits_turn=ack.awaits_turn, ready_timeout_s=ack.ready_timeout_s,
         )  # fmt: skip
@@ -254,7 +256,7 @@ class Table:
         """Yield the programs that have failed on a host, and have no process there at the moment."""
         for (account, folder, *_), host in self._hosts.items():
             if host.failures and not host.has_process and overlap(folder, prefix):
-                entry = Entry(host.last_ack, host.failures[-1], now, now, host=host)
+                entry = Entry(host.last_ack, host.failures[-1].at, now, now, host=host)
                 yield Found(readers.FAILED, (account,), entry).describe(now)
 
     def expect(self, waiting: Iterable[Entry], now: float) -> None:
@@ -334,7 +336,7 @@ def _failed_start(ack: readers.Ack, old: Entry | None, last: Entry | None, now: 
     is_first_start = old is None or (old.first_revision in {0, ack.rejected} and not old.ack.reason)
     entry.is_first_failure = ack.restarts and is_first_start and not is_repeated
     if old is not None and old.ack.revision == ack.rejected:
-        entry.required_s = min(2 * (now - old.using_since) + readers.ATTEMPT_S, limits.PROBATION_S)
+        entry.required_s = backoff.proof_s(now - old.using_since, REPORT_DELAY_S)
     return entry
 
 

@@ -209,12 +209,15 @@ class LocalReaders:
                 yield one
                 continue
             state = role.Health.HEALTHY if one.role in periods else health.get(names.RoleName(one.role))
+            # Only `kv exec` knows the failures after which it has started the program again itself.
+            reported = list(zip(one.failed_ago_s, one.failure_causes, strict=True)) if one.restarts else []
+            own = max(failures[one.role], reported, key=len)
             yield msgspec.structs.replace(
                 one,
                 role_health=str(state or role.Health.PROGRESSING),
                 ready_s=now - self._ready_since[periods[one.role]] if one.role in periods else None,
-                # Only `kv exec` knows the failures after which it has started the program again itself.
-                failed_ago_s=max(failures[one.role], one.failed_ago_s if one.restarts else (), key=len),
+                failed_ago_s=tuple(age_s for age_s, _ in own),
+                failure_causes=tuple(cause for _, cause in own),
                 replaced_ago_s=(),
             )
 

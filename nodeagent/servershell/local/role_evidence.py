@@ -7,6 +7,7 @@ from typing import NamedTuple
 from coordinator.config import expansion
 from coordinator.host import program_problems
 from nodeagent.supervision import exits
+from tiercast.api import program_messages
 
 PROBLEMS = 16  # of one role; a program has one for each model that rejects its folder
 _REJECTION = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")
@@ -25,11 +26,20 @@ class RoleFiles(NamedTuple):
     logs: pathlib.Path
     state: pathlib.Path
 
-    def find_failures(self, role: expansion.PlacedRole, wall: float) -> tuple[float, ...]:
-        """Return the times since the program has exited unasked or has failed its probe, oldest first."""
+    def find_failures(self, role: expansion.PlacedRole, wall: float) -> list[tuple[float, str]]:
+        """Return how long ago and why the program has exited unasked or has failed its probe, oldest first."""
         history = exits.read(str(self.logs / f"{role.name}.log"))
-        return tuple(wall - one.at for one in history.exits if one.why in {exits.CRASH, exits.PROBE} and one.at <= wall)
+        failed = (one for one in history.exits if one.why in {exits.CRASH, exits.PROBE} and one.at <= wall)
+        return [(wall - one.at, _describe_exit(one)) for one in failed]
 
     def find_rejections(self, role: expansion.PlacedRole) -> list[Rejection]:
         matches = map(_REJECTION.fullmatch, program_problems.read_several(self.state / role.identity, PROBLEMS))
         return [Rejection(one[1], int(one[2]), one[3]) for one in matches if one]
+
+
+def _describe_exit(one: program_messages.Exit) -> str:
+    if one.why == exits.PROBE:
+        return "the health probe has failed"
+    if one.signal:
+        return f"the program was killed by {one.signal}"
+    return "the program has exited" + ("" if one.status is None else f" with code {one.status}")

@@ -289,6 +289,35 @@ def test_each_worker_counts_once_and_none_remains_after_a_normal_exit(system, cl
 
 
 @pytest.mark.parametrize(
+    ("ending", "cause"),
+    [
+        ("pass", "exited by itself"),
+        ("with settings: sys.exit(0)", "exited by itself"),
+        ("with settings: sys.exit(1)", "ended with SystemExit"),
+        ("with settings: 1 / 0", "ended with ZeroDivisionError"),
+        ("1 / 0", "ended with ZeroDivisionError"),
+    ],
+)
+def test_the_successor_of_a_process_shows_how_that_process_has_ended(
+    system, client, folder, environment, ending, cause
+):
+    program = f"""
+        import dataclasses, os, sys, tiercast
+        from tiercast.settings import reports
+        reports.EXIT_S = 100
+        settings = tiercast.Client().settings("{folder}", dataclasses.make_dataclass("Pool", [("size", int)]))
+        os.read(0, 1)
+        {ending}
+    """
+    client.put(f"{folder}size", "1")
+    command = [sys.executable, "-c", textwrap.dedent(program)]
+    for _ in range(2):
+        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
+            (found,) = await_states(system, folder, "current")
+    assert [cause in one for one in found["failure_causes"]] == [True]
+
+
+@pytest.mark.parametrize(
     ("on_change", "delay_s", "switch"),
     [
         pytest.param("None", 0, "gevent.monkey.patch_all()", id="reads"),

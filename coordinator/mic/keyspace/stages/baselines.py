@@ -73,7 +73,8 @@ def take(
     recovering = {one for one in concerned if _is_recovering(one, failed_changes)}
     bystanders = (one for one in set(present).difference(concerned) if one.role)
     unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
-    crashing = {program(one): one.site for one in concerned if _is_habit(one.failed_ago_s, failed_changes)}
+    faults = [(one, fault) for one in concerned for fault in _find_habits(seen.identify_failures(one), failed_changes)]
+    crashing = {program(one): one.site for one, _ in faults}
     restarting = (one for one in concerned if _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes))
     restless = {program(one): one.site for one in restarting} | crashing
     trusted = [one for one in concerned if process(one) not in unconfirmed]
@@ -96,7 +97,7 @@ def take(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
         unconfirmed,
         restless,
-        crashing,
+        crashing | {fault: one.site for one, fault in faults},
         {program(one): one.site for one in trusted if one.role},
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
         is_complete and all(one.state != readers.WAITING or one.postponed for one in unwell),
@@ -120,6 +121,12 @@ def _is_recovering(one: readers.Reader, failed_changes: Periods) -> bool:
     """A program that an earlier change has brought down has shown no fault with the present values."""
     is_down = not _works(one) and one.state not in observations.REJECTIONS
     return is_down and _is_within(min(one.failed_ago_s, default=math.nan), failed_changes)
+
+
+def _find_habits(failures: Sequence[observations.Failure], failed_changes: Periods) -> list[bytes]:
+    """Return the faults with which a program fails regularly."""
+    ages_s = {one.fault: [other.age_s for other in failures if other.fault == one.fault] for one in failures}
+    return [fault for fault, own in ages_s.items() if _is_habit(own, failed_changes)]
 
 
 def _is_habit(restarted_ago_s: Iterable[float], failed_changes: Periods) -> bool:

@@ -5,6 +5,7 @@ renamed, or if its processes or pods are replaced.
 """
 
 import hashlib
+import itertools
 import types
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -26,6 +27,13 @@ class Role(NamedTuple):
     identity: str
     give_up_s: float = 0.0
     """For how long `restart_when` may postpone a restart."""
+
+
+class Failure(NamedTuple):
+    age_s: float
+    cause: str
+    fault: bytes
+    """A digest that is the same for all failures of one program with this cause."""
 
 
 class Observation(NamedTuple):
@@ -60,6 +68,11 @@ class Observation(NamedTuple):
 
     def identify_process(self, one: readers.Reader) -> bytes:
         return digest_on_host(self.identify_program(one), one)
+
+    def identify_failures(self, one: readers.Reader) -> list[Failure]:
+        program, causes = self.identify_program(one).hex(), itertools.chain(one.failure_causes, itertools.repeat(""))
+        pairs = zip(one.failed_ago_s, causes, strict=False)
+        return [Failure(age_s, cause, digest("fault", program, cause)) for age_s, cause in pairs]
 
 
 def digest(*parts: str) -> bytes:

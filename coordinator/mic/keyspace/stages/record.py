@@ -62,7 +62,7 @@ class Record(msgspec.Struct, frozen=True):
     restless: tuple[bytes, ...] = ()
     """The digests of the programs that restarted often before the change, and may never show a long run."""
     crashing: tuple[bytes, ...] = ()
-    """Those of them that failed regularly with the previous values."""
+    """Those of them that failed regularly with the previous values, and the `Failure.fault` of these failures."""
     roles: tuple[bytes, ...] = ()
     """The digests of the roles that worked with the previous values, also of those that do not report."""
     deliveries: tuple[int, ...] = ()

@@ -19,6 +19,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from coordinator import role
 from coordinator.mic.keyspace.stages import baselines, observations, record
 from tiercast.api import readers
@@ -78,7 +80,8 @@ class StageEvaluator:
         change = self._change = stored.change
         self._witnesses, self._roles = stored.witnesses, frozenset(stored.roles)
         self._unconfirmed, self._restless = frozenset(stored.unconfirmed), frozenset(stored.restless)
-        self._crashing = frozenset(stored.crashing)
+        self._crashing = set(stored.crashing)
+        """A program leaves this set when it fails in a new way."""
         self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
         self._is_last, self._began_at = change.is_written, now
         stages = change.stages[: change.stage - (not change.is_delivered)]
@@ -101,6 +104,7 @@ class StageEvaluator:
 
     def observe(self, seen: observations.Observation, now: float) -> Verdict:
         programs = self._group(seen)
+        self._crashing -= {key for key, own in programs.items() if any(self._find_failures(one, now) for one in own)}
         if veto := self._find_veto(programs, now):
             return veto
         if not seen.lacks_clients:
@@ -132,8 +136,20 @@ class StageEvaluator:
                 program = seen.identify_program(one)
                 keys = program, *[observations.digest(one.server, one.role)] * bool(one.role)
                 on_host = (observations.digest_on_host(key, one) for key in keys if self._unconfirmed)
-                programs[next(filter(self._known.__contains__, (*on_host, *keys)), program)].append(one)
+                key = next(filter(self._known.__contains__, (*on_host, *keys)), program)
+                programs[key].append(self._without_usual_failures(one, seen) if one.failed_ago_s else one)
         return programs
+
+    def _without_usual_failures(self, one: readers.Reader, seen: observations.Observation) -> readers.Reader:
+        """A failure with a cause that was usual before the change counts as the mere replacement of a process."""
+        failures = seen.identify_failures(one)
+        new = [own for own in failures if own.fault not in self._crashing]
+        return msgspec.structs.replace(
+            one,
+            failed_ago_s=tuple(own.age_s for own in new),
+            failure_causes=tuple(own.cause for own in new),
+            replaced_ago_s=(*one.replaced_ago_s, *(own.age_s for own in failures if own not in new)),
+        )
 
     # --- going back ---------------------------------------------------------------------------------------------------
 
@@ -152,7 +168,8 @@ class StageEvaluator:
         for one in processes:
             pairs = itertools.pairwise(self._find_failures(one, now))
             if any(second - first <= baselines.REPEAT_S for first, second in pairs):
-                return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", one.reason)
+                reason = one.reason or one.failure_causes[-1]
+                return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", reason)
         return None
 
     def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
@@ -279,10 +296,8 @@ class StageEvaluator:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
         summary, notes = self._summarise(passed, seen), self._name_gaps(statuses, programs, seen)
         unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
-        steady = (
-            one for key in sorted(programs) for one in programs[key] if seen.identify_program(one) not in self._crashing
-        )
-        if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(steady, now)):
+        processes = (one for key in sorted(programs) for one in programs[key])
+        if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(processes, now)):
             return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
         return Verdict(Kind.PASS, summary, notes=notes)
 
@@ -319,7 +334,7 @@ class StageEvaluator:
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
                 "restarts its processes regularly, so no long run was awaited: {}": name(Status.RESTLESS),
-                "ignored the exits of {}, which also restarted regularly before the change": sorted(
+                "ignored the exits of {}, which also ended in that way regularly before the change": sorted(
                     {
                         observations.describe(one)
                         for one in seen.programs

@@ -64,6 +64,17 @@ def test_a_failure_dates_from_the_end_of_the_process_and_not_from_its_successor(
     assert [one.failed_ago_s for one in processes.listed() if one.running_s == 0] == [(30.0,)]
 
 
+def test_the_last_report_tells_an_exit_from_an_exception_and_from_a_signal(processes):
+    for name, last in {"a": {}, "b": {"callback_error": "KeyError"}, "c": None}.items():
+        processes.report(name)
+        processes.end(name, "connection")  # which can overtake the last report
+        if last is not None:
+            processes.report(name, closed=True, **last)
+    processes.report("d")
+    exited, raised, killed = processes.listed()[-1].failure_causes
+    assert ("exited by itself" in exited, raised.endswith("with KeyError"), "killed" in killed) == (True, True, True)
+
+
 def test_a_new_connection_or_a_pod_with_another_name_is_no_failure(processes):
     processes.report("a")
     processes.end("a", "connection")

@@ -48,6 +48,15 @@ async def test_only_the_unasked_exits_of_a_role_are_failures(agent):
     assert [one.failed_ago_s for one in (await agent.ask()).listed] == [(agent.time.now, agent.time.now - 2)]
 
 
+async def test_the_failures_of_a_role_differ_in_their_exit_code_or_signal(agent):
+    agent.place("till", settings="till/")
+    ends = (program_messages.Exit(1, "crash", *how) for how in ((0,), (1,), (None, "SIGKILL"), (1,)))
+    agent.files.logs.mkdir()
+    exits.write(str(agent.files.logs / "till.log"), program_messages.History(exits=tuple(ends)))
+    (listed,) = (await agent.ask()).listed
+    assert [one.split()[-1] for one in listed.failure_causes] == ["0", "1", "SIGKILL", "1"]
+
+
 async def test_the_problem_of_a_client_without_reports_is_a_rejection_of_unchanged_keys(agent):
     agent.place("till")
     (state := agent.files.state / "till").mkdir(parents=True)

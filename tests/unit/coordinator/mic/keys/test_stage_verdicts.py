@@ -184,6 +184,31 @@ def test_a_program_that_failed_regularly_before_can_only_reject():
     assert Stage(worker, is_last=True).at(1, changed(POD, state="rejected")) == FAIL
 
 
+def with_causes(one, *causes):
+    return changed(one, failure_causes=causes)
+
+
+@pytest.mark.parametrize("one", [POD, ROLE])
+def test_a_program_that_ends_regularly_keeps_its_veto_for_another_cause(one):
+    stage = Stage(with_causes(changed(one, failed_ago_s=(100.0, 50.0)), "exit", "exit"), is_last=True)
+    assert stage.at(10, with_causes(crashed(10, 1, 2, 3, one=one), "exit", "KeyError", "exit")) == WAIT
+    assert stage.at(11, with_causes(crashed(11, 2, 3, 10, one=one), "KeyError", "exit", "KeyError")) == FAIL
+    assert stage.verdict.reason == "KeyError"
+
+
+def test_a_batch_worker_passes_after_one_unrelated_crash_unless_it_stays_down():
+    good, down = (Stage(changed(POD, failed_ago_s=(100.0, 50.0)), is_last=True) for _ in range(2))
+    kinds = [good.at(now, with_causes(crashed(now, 2, now - 1, one=POD), "SIGKILL", "")) for now in (10, 121, 122)]
+    assert kinds == [WAIT, WAIT, PASS]
+    gone = changed(POD, state="failed", failure_causes=("SIGKILL",))
+    assert [down.at(now, crashed(now, 2, one=gone)) for now in (10, 489, 490)] == [WAIT, WAIT, TIME_OUT]
+
+
+def test_two_earlier_failures_with_different_causes_are_no_habit():
+    stage = Stage(with_causes(changed(POD, failed_ago_s=(100.0, 50.0)), "SIGKILL", "KeyError"), is_last=True)
+    assert stage.at(3, with_causes(crashed(3, 1, 2, one=POD), "KeyError", "KeyError")) == FAIL
+
+
 def test_a_server_that_recycles_its_workers_needs_no_long_run_but_its_failures_count():
     good, wrong = (Stage(changed(POD, replaced_ago_s=(8.0, 4.0)), is_last=True) for _ in range(2))
     worker = changed(POD, replaced_ago_s=(5.0, 1.0), running_s=1.0)
