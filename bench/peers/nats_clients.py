@@ -37,6 +37,7 @@ _BUCKET = {
     "name": STREAM,
     "subjects": ["$KV.bench.>"],
     "max_msgs_per_subject": 1,
+    "max_consumers": 65536,  # NATS 2.15 has a default limit, which 1,000 agents exceed
     "storage": "file",
     "discard": "new",
     "allow_rollup_hdrs": True,
