@@ -54,6 +54,8 @@ class Cluster:
         return member_port.Port(peering, proxy.pass_through, **{"certificates": self._required, **options})
 
     async def listen(self, port):
+        """A closed port does not wait for the end of its TLS sessions, which must not outlast the event loop."""
+        self._stack.push_async_callback(conditions.eventually, lambda: not len(port.http2.client_connections))
         self._stack.push_async_callback(port.close)
         return await port.listen(HOST, 0, lambda: self._tls)
 
