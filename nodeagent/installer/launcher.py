@@ -165,7 +165,9 @@ class _AgentProcess:
     def wait(self) -> int | None:
         """Wait briefly for the agent to exit, and return its exit code or the negated number of its signal."""
         wanted = (*_FORWARDED, signal.SIGCHLD)
-        received = signal.sigwaitinfo(wanted) if self._log is None else signal.sigtimedwait(wanted, LOOK_S)
+        if self._log is not None:
+            time.sleep(LOOK_S)  # with a timeout, `sigtimedwait` returns garbage if the process is paused beyond it
+        received = signal.sigwaitinfo(wanted) if self._log is None else signal.sigtimedwait(wanted, 0)
         if received is not None and received.si_signo != signal.SIGCHLD:
             self.was_stopped = True
             if (received.si_signo, received.si_code) != _FROM_TERMINAL:

@@ -12,6 +12,7 @@ import enum
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Mapping, Sequence
 from typing import IO
 
@@ -20,6 +21,7 @@ from coordinator.host import process_tree, procfs
 from coordinator.support import syscalls
 
 KILL_S = 10.0  # for the kernel to remove a killed process
+_POLL_S = 0.01
 _SI_KERNEL = 0x80
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
@@ -78,9 +80,7 @@ class Supervisor:
         """Wait until a child exits or a signal arrives. Return the signal if it asks for a stop, and otherwise 0. A
         child that has exited gets its `returncode`.
         """
-        received = (
-            signal.sigwaitinfo(self._signals) if timeout_s is None else signal.sigtimedwait(self._signals, timeout_s)
-        )
+        received = signal.sigwaitinfo(self._signals) if timeout_s is None else _poll_signals(self._signals, timeout_s)
         for pid, code in _reap().items():
             if pid in self._children:
                 self._children.pop(pid).returncode = code
@@ -115,6 +115,14 @@ def fork() -> Supervisor | int:
 def exit_code(returncode: int) -> int:
     """Return the exit code that a shell reports for a process."""
     return 128 - returncode if returncode < 0 else returncode
+
+
+def _poll_signals(signals: set[int], timeout_s: float) -> signal.struct_siginfo | None:
+    """With a timeout, CPython's `sigtimedwait` returns garbage if the process is paused beyond that timeout."""
+    deadline = time.monotonic() + timeout_s
+    while (received := signal.sigtimedwait(signals, 0)) is None and time.monotonic() < deadline:
+        time.sleep(_POLL_S)
+    return received
 
 
 def _forward_signals(child: int, signals: set[int]) -> int:

@@ -53,6 +53,7 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
             return re.search("no coordinator|reconnecting", state.inner_text())
 
         two_site_cluster.until(says_so, "the page says that the coordinator is away")
+        two_site_cluster.until(lambda: running.run("status").code == 0, "the end of the pause after repeated crashes")
         expect(state).to_contain_text("live")
         page.goto(link)
         expect(page.get_by_text("this login link has expired")).to_be_visible()
