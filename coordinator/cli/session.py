@@ -88,6 +88,7 @@ class Session:
         self._catalogue = catalogue
         self._line = 0
         self._connected: contexts.Context | None = None
+        self._first_context = ""
 
     @property
     def colour(self) -> bool:
@@ -255,7 +256,10 @@ class Session:
 
         All clients of one command with the same addresses, CA and token share their connections.
         """
-        system = system or self.system()
+        if system is None:
+            system = self.system()
+            source = getattr(system, "token_source", None) or system
+            self._first_context = source.name if isinstance(source, contexts.StoredContext) else ""
         self._connected = self._connected or system
         return _NotifyingClient(self._connect(system), self)
 
@@ -276,7 +280,7 @@ class Session:
             return
 
         def edited(known: contexts.Contexts) -> contexts.Contexts:
-            name = self.context or known.current
+            name = self.context or self._first_context or known.current
             context = known.contexts.get(name)
             if context is None or url in context.own_servers:
                 return known
@@ -309,9 +313,9 @@ class Session:
 
     def system(self) -> contexts.Context:
         """Return the address, CA and token to use. Options take precedence over environment variables, and
-        variables take precedence over the context.
+        variables take precedence over the context. Once a command has connected, `context use` no longer affects it.
         """
-        return selection.select_context(self.environment, self.context, self.server)
+        return selection.select_context(self.environment, self.context or self._first_context, self.server)
 
 
 class _NotifyingClient:

@@ -1,5 +1,6 @@
 """What a command is given of its surroundings: contexts, variables, colours, and texts that come from elsewhere."""
 
+import io
 import pathlib
 import stat
 import subprocess
@@ -158,3 +159,14 @@ def test_the_servers_of_a_context_can_be_set(cli: terminal.Terminal) -> None:
     assert cli.run("context", "servers", "https://a", "--context", "nowhere").exit == 64
     cli.run("whoami")
     assert len(cli.connected[-1].servers) == 2
+
+
+def test_a_command_that_has_connected_stays_with_its_context_but_takes_a_new_token(tmp_path):
+    cli = terminal.Terminal(tmp_path)
+    place, running = contexts.path(cli.environment), cli._session(io.StringIO(), io.StringIO(), b"", terminal=False)
+    running.client()
+    contexts.write_context(place, "demo", cli.system.place, b"PEM", "renewed")
+    contexts.write_context(place, "other", "https://other.example:8443", b"PEM", "other")
+    assert cli.run("context", "use", "other").exit == 0
+    running.client()
+    assert [one.token for one in cli.connected] == ["secret-token", "renewed"]
