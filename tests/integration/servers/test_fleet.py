@@ -109,6 +109,7 @@ def test_run_prints_each_result_and_a_failure_shows_everywhere_but_in_the_rollou
         ("s1", 0, "first"),
         ("s2", 1, "first"),
     ]
+    two_site_cluster.until(lambda: all(fleet.jobs()[server]["last_run"] for server in ("s1", "s2")), "both runs end")
     jobs = fleet.jobs()
     assert (jobs["s1"]["last_run"]["result"], jobs["s2"]["last_run"]["result"]) == ("succeeded", "failed")
     assert jobs["s1"]["next_run"] % 86400 == 17 * 3600  # 02:00 in Tokyo
