@@ -13,12 +13,18 @@ from tiercast.api import readers
 from tiercast.common import limits
 
 KEPT = 10  # failures; a verdict needs only the last few
+EXITED = "the process has exited by itself, with an unknown exit code"
+COMPLETED = "the program has exited with code 0"
+ORDINARY_ENDS = EXITED, COMPLETED
+"""The causes of a failure with which a batch worker or a recycled worker ends."""
 Key = tuple[str, ...]
 
 
 class Failure(NamedTuple):
     at: float
     cause: str
+    is_within_session: bool = False
+    """Whether the successor is in the same session, so that a parent such as gunicorn has outlived the failure."""
 
 
 def announces_failure(ack: readers.Ack) -> bool:
@@ -31,13 +37,13 @@ def _describe_end(last: readers.Ack) -> str:
         return "the process was killed, or has ended abruptly"
     if last.callback_error:
         return f"the process has ended with {last.callback_error[: limits.NAME_CHARACTERS]}"
-    return "the process has exited by itself, with an unknown exit code"
+    return EXITED
 
 
 class Host:
     """The processes of one program on one host. All times are monotonic."""
 
-    __slots__ = ("__weakref__", "_ended", "_running", "failures", "last_ack", "replacements")
+    __slots__ = ("__weakref__", "_ended", "_running", "_session", "failures", "last_ack", "replacements")
 
     def __init__(self, first: readers.Ack) -> None:
         self.last_ack = first
@@ -48,10 +54,16 @@ class Host:
         """When each process would fall silent."""
         self._ended: dict[Key, tuple[float, Failure]] = {}
         """The start and the end of each process that has no successor yet."""
+        self._session = 0
 
     @property
     def has_process(self) -> bool:
         return bool(self._running)
+
+    def on_session(self, session: int) -> None:
+        """Record the session of a new process before its first report, if that is known."""
+        is_same, self._session = session == self._session, session
+        self._ended = {key: (at, end._replace(is_within_session=is_same)) for key, (at, end) in self._ended.items()}
 
     def on_report(self, key: Key, ack: readers.Ack, previous: readers.Ack | None, now: float, silent_at: float) -> None:
         """`previous` is the last report of the same process."""

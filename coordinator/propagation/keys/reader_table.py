@@ -190,8 +190,8 @@ class Table:
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
 
-    def report(self, account: str, ack: readers.Ack, now: float, connection: str = "") -> Key:
-        """Record a report, and return the key of its reader."""
+    def report(self, account: str, ack: readers.Ack, now: float, connection: str = "", session: int = 0) -> Key:
+        """Record a report, and return the key of its reader. Only an agent knows the `session` of the process."""
         own = self._by_account.setdefault(account, collections.OrderedDict())
         key, starts = (account, ack.prefix, ack.id), (account, ack.prefix, ack.host, ack.role, ack.program)
         old = own.get(key)
@@ -214,6 +214,8 @@ class Table:
         entry.first_revision = (old is not None and old.first_revision) or ack.revision
         entry.host = host = (old and old.host) or self._hosts.setdefault(starts, program_hosts.Host(ack))
         if self._put(key, entry, is_listed=not ack.closed):
+            if session and old is None:
+                host.on_session(session)
             host.on_report(key, ack, None if old is None else old.ack, now, entry.silent_at)
             if ack.closed:
                 host.on_end(key, ack, entry.first_reported_at, now)
@@ -258,6 +260,13 @@ class Table:
             if host.failures and not host.has_process and overlap(folder, prefix):
                 entry = Entry(host.last_ack, host.failures[-1].at, now, now, host=host)
                 yield Found(readers.FAILED, (account,), entry).describe(now)
+
+    def find_worker_crashes(self, prefix: str) -> Iterator[tuple[str, program_hosts.Failure]]:
+        """Yield the crashes that the main process of a role has survived, each with the name of its role."""
+        for (_, folder, _, role, _), host in self._hosts.items():
+            if role and overlap(folder, prefix):
+                crashes = (one for one in host.failures if one.cause not in program_hosts.ORDINARY_ENDS)
+                yield from ((role, one) for one in crashes if one.is_within_session)
 
     def expect(self, waiting: Iterable[Entry], now: float) -> None:
         """Give each awaited program whose connection has ended the time for one report, since it may be alive."""

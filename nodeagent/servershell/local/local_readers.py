@@ -20,7 +20,7 @@ from coordinator import names, role
 from coordinator.config import expansion, published_keys
 from coordinator.hop.keys import replica
 from coordinator.host import procfs
-from coordinator.propagation.keys import reader_table
+from coordinator.propagation.keys import program_hosts, reader_table
 from coordinator.propagation.protocol import messages, objects
 from nodeagent.servershell.local import known_readers, local_keys, role_evidence
 from tiercast import errors
@@ -107,11 +107,13 @@ class LocalReaders:
         entries = self._table.by_folder.get(prefix, {})
         if (str(sender.uid), prefix, ack.id) not in entries:  # the table must know whether the process replaces another
             self._forget_ended_processes([key for key, one in entries.items() if one.ack.program == ack.program])
-        key = self._table.report(str(sender.uid), checked, now)
+        # A script may send its line through a short-lived command, whose end says nothing about the script.
+        process = procfs.stat(sender.pid) if ack.pid == sender.pid else None
+        key = self._table.report(str(sender.uid), checked, now, session=process.session if process else 0)
         if ack.closed:
             self._known.remove(key)
-        else:  # a script may send its line through a short-lived command, whose end says nothing about the script
-            self._known.add(key, procfs.stat(sender.pid) if ack.pid == sender.pid else None)
+        else:
+            self._known.add(key, process)
         if len(self._known.processes) > 2 * limits.LOCAL_WATCHERS:
             self._forget_ended_processes()
         if placed:
@@ -168,7 +170,7 @@ class LocalReaders:
         ]
         found += self._find_unreported_rejections(query, {(one.role, one.prefix) for one in found}, revision, now)
         found += self._roles_without_reports(query.prefix, {one.role for one in found}, now)
-        found = list(self._with_health(found, now))
+        found = list(self._with_health(found, query.prefix, now))
         return reader_table.ServerReaders(
             generation,
             revision,
@@ -197,13 +199,15 @@ class LocalReaders:
                         state=readers.REJECTED if holds else readers.WAITING, reason="see the role's log",
                     )  # fmt: skip
 
-    def _with_health(self, found: list[readers.Reader], now: float) -> Iterator[readers.Reader]:
+    def _with_health(self, found: list[readers.Reader], prefix: str, now: float) -> Iterator[readers.Reader]:
         """Add the state and the failures of each program's `process` role."""
         periods, health = self._server.ready_periods, {one.role: one.health for one in self._server.role_acks}
         self._ready_since = {one: self._ready_since.get(one, now) for one in periods.values()}
         listed, wall = {one.role for one in found}, self._clock.wall()
         processes = (one for one in self._roles() if one.type == "process" and one.name in listed)
         failures = {str(one.name): self._files.find_failures(one, wall) for one in processes}
+        for name, crash in self._table.find_worker_crashes(prefix):
+            failures.get(name, []).append((now - crash.at, crash.cause))
         for one in found:
             if one.role not in failures:
                 yield one
@@ -211,7 +215,8 @@ class LocalReaders:
             state = role.Health.HEALTHY if one.role in periods else health.get(names.RoleName(one.role))
             # Only `kv exec` knows the failures after which it has started the program again itself.
             reported = list(zip(one.failed_ago_s, one.failure_causes, strict=True)) if one.restarts else []
-            own = max(failures[one.role], reported, key=len)
+            known = max(failures[one.role], reported, key=len)
+            own = sorted(known, key=lambda failure: -failure[0])[-program_hosts.KEPT :]
             yield msgspec.structs.replace(
                 one,
                 role_health=str(state or role.Health.PROGRESSING),

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from coordinator.config import expansion
 from coordinator.host import program_problems
+from coordinator.propagation.keys import program_hosts
 from nodeagent.supervision import exits
 from tiercast.api import program_messages
 
@@ -40,6 +41,8 @@ class RoleFiles(NamedTuple):
 def _describe_exit(one: program_messages.Exit) -> str:
     if one.why == exits.PROBE:
         return "the health probe has failed"
+    if one.status == 0:
+        return program_hosts.COMPLETED
     if one.signal:
         return f"the program was killed by {one.signal}"
     return "the program has exited" + ("" if one.status is None else f" with code {one.status}")

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from coordinator.mic.keyspace.stages import observations, record, selection
+from coordinator.propagation.keys import program_hosts
 from tiercast.api import readers, staged_changes
 
 REPEAT_S: Final = 600.0  # two failures within this time are no coincidence
@@ -75,10 +76,14 @@ def take(
     unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
     faults = [(one, fault) for one in concerned for fault in _find_habits(seen.identify_failures(one), failed_changes)]
     crashing = {program(one): one.site for one, _ in faults}
+    # A batch worker that has been crashing ends in the ordinary way again once a change has repaired it.
+    faults += [(one, seen.identify_fault(one, cause)) for one, _ in faults for cause in program_hosts.ORDINARY_ENDS]
     restarting = (one for one in concerned if _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes))
     restless = {program(one): one.site for one in restarting} | crashing
     trusted = [one for one in concerned if process(one) not in unconfirmed]
-    witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in recovering}
+    resting = {one for one in trusted if one.state == readers.FAILED and program(one) in crashing}  # between two runs
+    absent = recovering | resting
+    witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in absent}
     steady = {one.site for digest, one in witnesses.items() if digest not in restless}
     witnesses |= {process(one): one for one in unwell if one.state in observations.REJECTIONS}
     silent = (one for one in concerned if one.role and one.state == readers.SILENT and program(one) not in witnesses)

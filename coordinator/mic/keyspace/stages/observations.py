@@ -70,9 +70,11 @@ class Observation(NamedTuple):
         return digest_on_host(self.identify_program(one), one)
 
     def identify_failures(self, one: readers.Reader) -> list[Failure]:
-        program, causes = self.identify_program(one).hex(), itertools.chain(one.failure_causes, itertools.repeat(""))
-        pairs = zip(one.failed_ago_s, causes, strict=False)
-        return [Failure(age_s, cause, digest("fault", program, cause)) for age_s, cause in pairs]
+        pairs = zip(one.failed_ago_s, itertools.chain(one.failure_causes, itertools.repeat("")), strict=False)
+        return [Failure(age_s, cause, self.identify_fault(one, cause)) for age_s, cause in pairs]
+
+    def identify_fault(self, one: readers.Reader, cause: str) -> bytes:
+        return digest("fault", self.identify_program(one).hex(), cause)
 
 
 def digest(*parts: str) -> bytes:

@@ -104,13 +104,15 @@ class StageEvaluator:
 
     def observe(self, seen: observations.Observation, now: float) -> Verdict:
         programs = self._group(seen)
-        self._crashing -= {key for key, own in programs.items() if any(self._find_failures(one, now) for one in own)}
+        failing = (one for own in programs.values() for one in own if self._find_failures(one, now))
+        self._crashing -= set(map(seen.identify_program, failing))
+        roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
+        removed = self._roles - roles - programs.keys()
+        self._add_successors({one.site for one in self._witnesses if one.digest in removed}, programs)
         if veto := self._find_veto(programs, now):
             return veto
         if not seen.lacks_clients:
             self._listed_at = min(self._listed_at, now)
-        roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
-        removed = self._roles - roles - programs.keys()
         statuses = {
             one: self._evaluate_witness(one, programs.get(one.digest, []), seen, now)
             for one in self._witnesses
@@ -139,6 +141,14 @@ class StageEvaluator:
                 key = next(filter(self._known.__contains__, (*on_host, *keys)), program)
                 programs[key].append(self._without_usual_failures(one, seen) if one.failed_ago_s else one)
         return programs
+
+    def _add_successors(self, sites: set[str], programs: _Programs) -> None:
+        """At the sites that have lost a witness, a new role that reads the whole folder takes its place."""
+        for key in sorted(programs.keys() - self._known - self._roles) if sites else ():
+            one = programs[key][0]
+            if one.role and one.pid and one.site in sites and self._change.prefix.startswith(one.prefix):
+                self._witnesses += (record.Witness(one.site, one.server, observations.format_name(one), key),)
+                self._known, self._roles = self._known | {key}, self._roles | {key}
 
     def _without_usual_failures(self, one: readers.Reader, seen: observations.Observation) -> readers.Reader:
         """A failure with a cause that was usual before the change counts as the mere replacement of a process."""
@@ -294,14 +304,16 @@ class StageEvaluator:
             return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
         if seen.requested_at < self._began_at + self._stage_s:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
-        summary, notes = self._summarise(passed, seen), self._name_gaps(statuses, programs, seen)
+        summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
         unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
         processes = (one for key in sorted(programs) for one in programs[key])
         if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(processes, now)):
             return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
         return Verdict(Kind.PASS, summary, notes=notes)
 
-    def _summarise(self, passed: list[record.Witness], seen: observations.Observation) -> str:
+    def _summarise(self, passed: list[record.Witness], statuses: _Statuses, seen: observations.Observation) -> str:
+        if not passed and Status.RESTLESS in statuses.values():
+            return "no program has shown a long run with the change"
         if not passed:
             count = sum(one.state == readers.CURRENT and one.site not in seen.invalid_sites for one in seen.programs)
             text = f"{count} {'process uses' if count == 1 else 'processes use'} the current settings"
@@ -313,7 +325,9 @@ class StageEvaluator:
             f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
         )
 
-    def _name_gaps(self, statuses: _Statuses, programs: _Programs, seen: observations.Observation) -> tuple[str, ...]:
+    def _name_gaps(
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
+    ) -> tuple[str, ...]:
         def name(*wanted: Status) -> list[str]:
             return [_list([one], programs) for one in statuses if statuses[one] in wanted]
 
@@ -333,12 +347,13 @@ class StageEvaluator:
                 "no confirmation from {}": name(Status.MISSING, *unproven),
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
-                "restarts its processes regularly, so no long run was awaited: {}": name(Status.RESTLESS),
+                "no long run was awaited from {}, because of regular restarts": name(Status.RESTLESS),
                 "ignored the exits of {}, which also ended in that way regularly before the change": sorted(
                     {
                         observations.describe(one)
                         for one in seen.programs
                         if seen.identify_program(one) in self._crashing
+                        and any(now - age_s >= self._delivered_at.get(one.site, now) for age_s in one.failed_ago_s)
                     }
                 ),
                 f"{NOT_READY}, and so in the last stage: {{}}": list(self._change.left_for_last.get(NOT_READY, ())),

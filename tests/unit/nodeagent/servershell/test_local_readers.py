@@ -157,6 +157,23 @@ async def test_processes_that_are_killed_between_two_listings_count_as_failures(
     assert [len(one.failed_ago_s) for one in (await agent.ask()).listed] == [2]
 
 
+@pytest.mark.parametrize(
+    ("sessions", "is_recycled", "failures"), [((7, 7, 7), False, 2), ((7, 8, 9), False, 0), ((7, 7, 7), True, 0)]
+)
+async def test_a_role_fails_if_its_only_worker_crashes_but_not_if_it_restarts_or_recycles(
+    agent, monkeypatch, sessions, is_recycled, failures
+):
+    agent.place("till")
+    own = procfs.stat(os.getpid())
+    for number, session in enumerate(sessions):
+        if number and is_recycled:
+            report(agent, id=str(number - 1), role="till", closed=True)
+        process = msgspec.structs.replace(own, start_ticks=number, session=session)
+        monkeypatch.setattr(procfs, "stat", lambda _pid, process=process: process)
+        report(agent, id=str(number), role="till")
+    assert [len(one.failed_ago_s) for one in (await agent.ask()).listed] == [failures]
+
+
 async def test_a_failed_start_is_listed_until_its_role_is_removed(agent):
     agent.place("till", "failed")
     report(agent, role="till", revision=0, rejected=1, closed=True)

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from coordinator.mic.keyspace.stages import baselines, observations, record, selection, starts, verdicts
+from coordinator.propagation.keys import program_hosts
 from tiercast.api import readers, staged_changes
 
 WAIT, PASS, FAIL, TIME_OUT, STAY = verdicts.Kind
@@ -204,6 +205,23 @@ def test_a_batch_worker_passes_after_one_unrelated_crash_unless_it_stays_down():
     assert [down.at(now, crashed(now, 2, one=gone)) for now in (10, 489, 490)] == [WAIT, WAIT, TIME_OUT]
 
 
+def test_a_batch_worker_between_two_runs_keeps_its_veto():
+    stage = Stage(changed(POD, state="failed", failed_ago_s=(14.0, 7.0)), is_last=True)
+    assert stage.at(9, with_causes(crashed(9, 4, 8, one=POD), "KeyError", "KeyError")) == FAIL
+
+
+@pytest.mark.parametrize("cause", program_hosts.ORDINARY_ENDS)
+def test_a_repaired_batch_worker_may_end_in_the_ordinary_way_again(cause):
+    stage = Stage(with_causes(changed(POD, failed_ago_s=(6.0, 3.0)), "KeyError", "KeyError"), is_last=True)
+    assert stage.at(10, with_causes(crashed(10, 4, 8, one=POD), cause, cause)) == PASS
+
+
+def test_no_exits_are_called_ignored_if_there_were_none():
+    stage = Stage(changed(POD, failed_ago_s=(6.0, 3.0)), is_last=True)
+    assert [stage.at(now, changed(POD, failed_ago_s=(now + 6.0, now + 3.0))) for now in (0, 10)] == [WAIT, PASS]
+    assert "ignored" not in stage.notes
+
+
 def test_two_earlier_failures_with_different_causes_are_no_habit():
     stage = Stage(with_causes(changed(POD, failed_ago_s=(100.0, 50.0)), "SIGKILL", "KeyError"), is_last=True)
     assert stage.at(3, with_causes(crashed(3, 1, 2, one=POD), "KeyError", "KeyError")) == FAIL
@@ -267,6 +285,15 @@ def test_a_renamed_role_stays_a_witness_and_a_removed_one_is_none():
     assert [renamed.at(now, checkout, roles=roles) for now in (0, 10)] == [WAIT, PASS]
     assert [removed.at(now, TILL, roles={}) for now in (0, 10)] == [WAIT, PASS]
     assert Stage(ROLE).at(310, roles={}) == TIME_OUT
+
+
+def test_a_new_role_takes_the_place_of_a_removed_witness_if_it_reads_the_whole_folder():
+    good, wrong, partial = (Stage(ROLE) for _ in range(3))
+    roles, new = {("b1-a", "new"): observations.Role("new")}, changed(ROLE, role="new")
+    assert [good.at(now, changed(new, ready_s=now - 1.0), roles=roles) for now in (2, 60, 61)] == [WAIT, WAIT, PASS]
+    assert wrong.at(9, crashed(9, 4, 8, one=new), roles=roles) == FAIL
+    kinds = [partial.at(now, changed(new, prefix=f"{FOLDER}menu/"), roles=roles) for now in (0, 310)]
+    assert kinds == [WAIT, TIME_OUT]
 
 
 def test_a_role_that_does_not_report_can_still_reject_or_fail():
