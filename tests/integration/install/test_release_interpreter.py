@@ -17,6 +17,8 @@ REPLACED = {
     ("coordinator/support/syscalls.py", "signal.pidfd_send_signal"),
 }
 """What the release's Python lacks, by the file that makes the system call itself instead."""
+SET_LATER = {("tiercast/settings/reports.py", "sys.last_value")}
+"""What every Python has only after an uncaught exception."""
 PRINT_MISSING = """
 import json, pkgutil, sys
 def is_missing(name):
@@ -105,4 +107,5 @@ def test_the_python_of_a_release_has_every_standard_name_that_the_product_uses()
     }
     missing = missing_in(installation.release_python(), {name for _, name in used})
     # `compression` is in the standard library from Python 3.14 on, and a release carries its backport.
-    assert {(file, name) for file, name in used if name in missing and not name.startswith("compression")} == REPLACED
+    absent = {(file, name) for file, name in used if name in missing and not name.startswith("compression")}
+    assert absent == REPLACED | SET_LATER
