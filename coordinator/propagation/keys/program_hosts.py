@@ -6,7 +6,9 @@ ends and a new one reports from the same host, while no other process of the pro
 rolling deployment therefore causes no failure, and neither does a server that recycles its workers.
 """
 
+import collections
 import math
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from tiercast.api import readers
@@ -25,6 +27,15 @@ class Failure(NamedTuple):
     cause: str
     is_within_session: bool = False
     """Whether the successor is in the same session, so that a parent such as gunicorn has outlived the failure."""
+
+
+def keep_latest(failures: Iterable[Failure]) -> tuple[Failure, ...]:
+    """Drop the oldest failures of the most frequent cause, so that the usual ends of a worker cannot hide a crash."""
+    kept = list(failures)
+    while len(kept) > KEPT:
+        counts = collections.Counter(one.cause for one in kept)
+        kept.remove(max(kept, key=lambda one: max(counts[one.cause], 2)))  # a verdict needs two failures
+    return tuple(kept)
 
 
 def announces_failure(ack: readers.Ack) -> bool:
@@ -69,12 +80,12 @@ class Host:
         """`previous` is the last report of the same process."""
         self.last_ack = ack
         if announces_failure(ack) and (previous is None or not announces_failure(previous) or ack.rejected):
-            self.failures = (*self.failures, Failure(now, ""))[-KEPT:]
+            self.failures = keep_latest((*self.failures, Failure(now, "")))
         if previous is None and self._ended:
             started_at, last_end = map(max, zip(*self._ended.values(), strict=True))
             self._ended = {}
             if not (ack.restarts or any(now < until for until in self._running.values())):
-                self.failures = (*self.failures, last_end)[-KEPT:]
+                self.failures = keep_latest((*self.failures, last_end))
             elif started_at >= max(self.replacements, default=-math.inf):
                 self.replacements = (*self.replacements, now)[-KEPT:]
         self._running[key] = silent_at

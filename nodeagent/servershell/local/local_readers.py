@@ -84,6 +84,8 @@ class LocalReaders:
         self._expected: collections.OrderedDict[tuple[str, str], _Expected] = collections.OrderedDict()
         self._ready_since: dict[object, float] = {}
         """When a listing has first found each of the current `ready_periods`."""
+        self._identities: dict[str, str] = {}
+        """The identity of the last role that a listing has found under each name."""
         self._listed_copy = (0, 0.0)
         """The revision of the copy, and when a listing has first found it."""
         self._reported = anyio.Event()
@@ -203,11 +205,7 @@ class LocalReaders:
         """Add the state and the failures of each program's `process` role."""
         periods, health = self._server.ready_periods, {one.role: one.health for one in self._server.role_acks}
         self._ready_since = {one: self._ready_since.get(one, now) for one in periods.values()}
-        listed, wall = {one.role for one in found}, self._clock.wall()
-        processes = (one for one in self._roles() if one.type == "process" and one.name in listed)
-        failures = {str(one.name): self._files.find_failures(one, wall) for one in processes}
-        for name, crash in self._table.find_worker_crashes(prefix):
-            failures.get(name, []).append((now - crash.at, crash.cause))
+        failures = self._find_failures({one.role for one in found}, prefix, now)
         for one in found:
             if one.role not in failures:
                 yield one
@@ -215,8 +213,7 @@ class LocalReaders:
             state = role.Health.HEALTHY if one.role in periods else health.get(names.RoleName(one.role))
             # Only `kv exec` knows the failures after which it has started the program again itself.
             reported = list(zip(one.failed_ago_s, one.failure_causes, strict=True)) if one.restarts else []
-            known = max(failures[one.role], reported, key=len)
-            own = sorted(known, key=lambda failure: -failure[0])[-program_hosts.KEPT :]
+            own = max(failures[one.role], reported, key=len)
             yield msgspec.structs.replace(
                 one,
                 role_health=str(state or role.Health.PROGRESSING),
@@ -225,6 +222,25 @@ class LocalReaders:
                 failure_causes=tuple(cause for _, cause in own),
                 replaced_ago_s=(),
             )
+
+    def _find_failures(self, listed: set[str], prefix: str, now: float) -> dict[str, list[tuple[float, str]]]:
+        """Return the failures of the listed `process` roles, also those under their former names, oldest first."""
+        processes, wall = [one for one in self._roles() if one.type == "process"], self._clock.wall()
+        self._identities |= {one.name: one.identity for one in processes}
+        current = {str(one.identity): str(one.name) for one in processes if one.name in listed}
+        owners = {name: current[identity] for name, identity in self._identities.items() if identity in current}
+        found = collections.defaultdict[str, list[program_hosts.Failure]](list)
+        for name, owner in owners.items():
+            found[owner] += (
+                program_hosts.Failure(now - age_s, why) for age_s, why in self._files.find_failures(name, wall)
+            )
+        for name, crash in self._table.find_worker_crashes(prefix):
+            if name in owners:
+                found[owners[name]].append(crash)
+        return {
+            name: [(now - one.at, one.cause) for one in program_hosts.keep_latest(sorted(own, key=lambda one: one.at))]
+            for name, own in found.items()
+        }
 
     def _collecting_s(self, now: float) -> float:
         is_awaiting = now < self._began_at + COLLECTING_S and self._known.has_missing_reports()

@@ -27,9 +27,9 @@ class RoleFiles(NamedTuple):
     logs: pathlib.Path
     state: pathlib.Path
 
-    def find_failures(self, role: expansion.PlacedRole, wall: float) -> list[tuple[float, str]]:
+    def find_failures(self, name: str, wall: float) -> list[tuple[float, str]]:
         """Return how long ago and why the program has exited unasked or has failed its probe, oldest first."""
-        history = exits.read(str(self.logs / f"{role.name}.log"))
+        history = exits.read(str(self.logs / f"{name}.log"))
         failed = (one for one in history.exits if one.why in {exits.CRASH, exits.PROBE} and one.at <= wall)
         return [(wall - one.at, _describe_exit(one)) for one in failed]
 

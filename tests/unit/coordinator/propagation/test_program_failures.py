@@ -75,6 +75,14 @@ def test_the_last_report_tells_an_exit_from_an_exception_and_from_a_signal(proce
     assert ("exited by itself" in exited, raised.endswith("with KeyError"), "killed" in killed) == (True, True, True)
 
 
+def test_the_usual_ends_of_a_worker_do_not_displace_its_crashes(processes):
+    for number in range(60):
+        processes.report(str(number))
+        processes.end(str(number), "agent" if number in {5, 30} else "last report")
+    (ended,) = processes.table.find_ended(FOLDER, processes.now)
+    assert ["killed" in one for one in ended.failure_causes] == [True] * 2 + [False] * 8
+
+
 def test_a_new_connection_or_a_pod_with_another_name_is_no_failure(processes):
     processes.report("a")
     processes.end("a", "connection")

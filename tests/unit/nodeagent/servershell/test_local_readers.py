@@ -57,6 +57,23 @@ async def test_the_failures_of_a_role_differ_in_their_exit_code_or_signal(agent)
     assert [one.split()[-1] for one in listed.failure_causes] == ["0", "1", "SIGKILL", "1"]
 
 
+async def test_a_renamed_role_keeps_its_failures_until_another_role_takes_its_former_name(agent):
+    async def count():
+        return {one.role: len(one.failed_ago_s) for one in (await agent.ask()).listed}
+
+    agent.place("till", settings="till/")
+    agent.files.logs.mkdir()
+    for name in ("till", "checkout"):
+        history = program_messages.History(exits=(program_messages.Exit(1, "crash"),))
+        exits.write(str(agent.files.logs / f"{name}.log"), history)
+    assert await count() == {"till": 1}
+    agent.expanded.by_server["a"][0].name = "checkout"
+    assert await count() == {"checkout": 2}
+    agent.place("till", settings="till/")
+    agent.expanded.by_server["a"][1].identity = "another"
+    assert (await count())["checkout"] == 1
+
+
 async def test_the_problem_of_a_client_without_reports_is_a_rejection_of_unchanged_keys(agent):
     agent.place("till")
     (state := agent.files.state / "till").mkdir(parents=True)
