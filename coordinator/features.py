@@ -26,6 +26,7 @@ RELEASES: Final = {
     11: "0.10.0",
     12: "0.11.0",
     13: "0.12.0",
+    14: "0.13.0",
 }
 """The first release that supports each protocol version."""
 

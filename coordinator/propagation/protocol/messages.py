@@ -15,7 +15,7 @@ from coordinator import names, program
 from coordinator.propagation.protocol import objects
 from coordinator.support import renamed_fields
 
-PROTOCOL = 13
+PROTOCOL = 14
 """The newest protocol version that this release supports. A connection uses the lower of the versions that its two
 ends support. The module `versions` describes the differences.
 """
