@@ -6,7 +6,5 @@ Infrastructure Configurator). This package never imports `nodeagent`.
 """
 
 from coordinator import _own_client
-from coordinator._former import loader as _loader
 
 _own_client.load()
-_loader.install()

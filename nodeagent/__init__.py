@@ -2,4 +2,4 @@
 their roles.
 """
 
-import coordinator  # noqa: F401 it makes old names of modules importable
+import coordinator  # noqa: F401 it loads the right package `tiercast`

@@ -139,8 +139,6 @@ def suite_of(nodeid: str) -> str:
 def scheduling_group(nodeid: str) -> str:
     """Return a key that is equal for all tests that must run one after another in the same worker."""
     file, suite = nodeid.partition("::")[0], suite_of(nodeid)
-    if file == "tests/released/test_documents.py":
-        return file  # these tests share the compiled documents
     if suite == "released" and os.geteuid() == 0:
         return nodeid  # each has a network namespace of its own
     if file.endswith(("test_chain_stories.py", "test_chain_procedures.py")):

@@ -184,12 +184,6 @@ class Session:
         self._clear_progress_line()
         self._write(self._stderr, text, paint, is_prose=True)
 
-    def tell(self, text: str) -> None:
-        """Print a message to stderr. `tell` is the name that the method `message` had in release 0.1.0, and is kept
-        for commands from other packages.
-        """
-        self.message(text)
-
     def progress(self, text: str) -> None:
         """Print a progress message to stderr. On a terminal, each progress message overwrites the previous one."""
         if not self._stderr.isatty():

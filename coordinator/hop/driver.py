@@ -529,6 +529,3 @@ def _add_counters(total: link.Counters, more: link.Counters) -> None:
     total.frames_skipped += more.frames_skipped
     total.bytes_in += more.bytes_in
     total.bytes_out += more.bytes_out
-
-
-Ground = DriverEnv  # the name in release 0.2.0

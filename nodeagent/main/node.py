@@ -14,8 +14,7 @@ import anyio
 import anyio.abc
 
 from coordinator import role
-from coordinator._former import loader
-from coordinator.config import active_references, core_params
+from coordinator.config import active_references
 from coordinator.hop import driver, resolver
 from coordinator.host import compatibility, disk, event_loop, logs, role_types, ticks
 from coordinator.propagation.protocol import messages
@@ -62,7 +61,7 @@ class Node:
         self._spec = given
         self._given_up = given.given_up
         self._started: set[str] = set()
-        self._is_leaving = self._runs_coordinator = False
+        self._is_leaving = False
         self._layout = settings.ServerDirectoryLayout(given.server_directory)
         self._clock = clock.SystemClock()
         self._random = clock.SystemRandom()
@@ -193,7 +192,6 @@ class Node:
                 return  # they are configured with the instances that are active by now, and with no others before
         elif self._referring.is_set():
             self._referring = anyio.Event()
-        self._runs_coordinator = any(wanted.type == core_params.MIC for wanted in roles)
         falls_back = self._given_up and view.version == self._spec.version
         given_up = events.CrashLoop("node_crash", self._given_up) if falls_back else None
         self._host.configure(view, roles, given_up, active_references.addresses(self._follower.active))
@@ -208,8 +206,6 @@ class Node:
             ready_marks.Progress(ack.version, *self._host.start_order_dependencies(), self._host.draining_roles),
         )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
-        if self._runs_coordinator:  # other workers keep the warnings, which the authors of roles need
-            loader.bind_former_names()
 
     def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
         state = state_links.create_directory(self._layout.state, wanted.state_name)

@@ -44,5 +44,5 @@ V0_10 = Release("0.10.0", "7179ef11")
 V0_11 = Release("0.11.0", "94ae21e7")
 V0_12 = Release("0.12.0", "e35a91b0")
 ALL = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12)
-WITH_INTERNAL_NAMES = ALL[: ALL.index(V0_6)]
-"""The releases whose internal Python names stay importable. Later releases offer only their public modules."""
+PREVIOUS = ALL[-1]
+"""The release whose documented commands, routes and Python names must keep working."""

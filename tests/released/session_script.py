@@ -1,4 +1,4 @@
-"""A scripted session of ordinary commands and requests, limited to what every release offers. `session` plays it."""
+"""A scripted session of ordinary commands and requests. `session` plays it."""
 
 import copy
 import json

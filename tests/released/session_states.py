@@ -10,7 +10,7 @@ from typing import Any
 
 from cryptography import x509
 
-from tests.released import releases, session_player, session_script, system
+from tests.released import session_player, session_script, system
 from tests.support import collectors
 
 CFG = session_script.CFG
@@ -21,11 +21,10 @@ STATUS_COMMANDS = "status --exit-code | rollout status --exit-code | rollout sho
 
 
 class Script:
-    """Plays the chapters that a release knows."""
+    """Plays the chapters."""
 
-    def __init__(self, player: session_player.Player, release: releases.Release) -> None:
+    def __init__(self, player: session_player.Player) -> None:
         self.player, self.system = player, player.system
-        self.is_first = release == releases.V0_1
 
     def play(self, count: int | None = None) -> None:
         """Play all chapters, or only the first `count`."""
@@ -83,17 +82,12 @@ class Script:
 
     def calm(self) -> None:
         """End whatever is in progress, and return to the first document without recording anything."""
-        if not self.is_first:
-            self.system.run("migration", "cancel", "-y")
-            self.system.run("rollout", "abort")
+        self.system.run("migration", "cancel", "-y")
+        self.system.run("rollout", "abort")
         system.until(lambda: self.system.do("apply", "calm.json", "-y"), "the system is calm")
         self.system.converged()
         for role in "ab":
             (self.system.root / f"{role}.starts").write_text("")
-
-    def since_0_2(self, commands: str) -> None:
-        if not self.is_first:
-            self.player.commands(commands)
 
     def empty(self) -> None:
         self.player.commands("""
@@ -101,11 +95,11 @@ class Script:
             kv get a/ --prefix -o json | kv del a/ --prefix -y -o json | kv lease list -o json | token list -o json
             status --exit-code | status --not-converged -o json | status --site nowhere | servers --not-converged -o json
         """)  # noqa: E501 verbatim text
-        self.since_0_2("""
+        self.player.commands("""
             rollout show | rollout status --exit-code | rollout pause | rollout resume | rollout retry | migration show
             migration resume | confirm | logs x* | restart x* | switchover none -y | thaw
         """)
-        self.player.request("GET", f"{CFG}/{'revisions/2' if self.is_first else 'stages'}")
+        self.player.request("GET", f"{CFG}/stages")
         line = self.system.ask("token", "create", "--server", "n1")
         place = ("--dir", self.system.directory("n1"), "--local-address", BRANCH)
         self.system.do("server", "join", line["line"], "--at", line["at"][0], *place)
@@ -121,7 +115,7 @@ class Script:
         self.player.command("apply slow.json -y --wait none")
         self.started("slow")
         self.player.command("status --exit-code")
-        self.since_0_2("rollout status --exit-code | rollout show | rollout pause | rollout abort")
+        self.player.commands("rollout status --exit-code | rollout show | rollout pause | rollout abort")
         gate.unlink()
         self.system.converged()
         self.player.commands("history -o json | status --exit-code")
@@ -129,8 +123,6 @@ class Script:
         self.calm()
 
     def paused(self) -> None:
-        if self.is_first:
-            return
         collectors.wait_until_settled(self.system.run)
         self.document("new", "new")
         self.document("other", "other")
@@ -149,7 +141,7 @@ class Script:
         self.player.command("apply missing.json -y")
         system.until(lambda: self.system.ask("sites")[-1]["sync"] not in {"converged", "applying"}, "n1 has failed")
         self.player.commands("status --exit-code | servers -o json | roles -o json")
-        self.since_0_2("rollout status --exit-code | rollout retry")
+        self.player.commands("rollout status --exit-code | rollout retry")
         self.player.commands("rollback -y -o json | status --exit-code")
         self.effects()
         self.calm()
@@ -160,8 +152,6 @@ class Script:
         return roles
 
     def locked(self) -> None:
-        if self.is_first:
-            return
         script = "(until [ -e asked ]; do sleep 0.1; done) >/dev/null 2>&1 & echo $! > pid"
         ran = self.system.run("kv", "lock", "deploy", "--", "sh", "-c", script)
         is_running = int((self.system.root / "pid").read_text()) in system.belonging(self.system.root)
@@ -177,7 +167,7 @@ class Script:
         system.until(lambda: not self.system.ask("servers")[-1]["linked"], "n1 is offline")
         self.document("away", "away")
         self.player.commands("apply away.json -y | status --exit-code | servers -o json | apply away.json -y")
-        self.since_0_2("rollout status --exit-code | restart b a | restart ? | logs ? | logs b")
+        self.player.commands("rollout status --exit-code | restart b a | restart ? | logs ? | logs b")
         self.effects("programs while n1 is offline")
         self.system.start("n1", BRANCH)
         self.started("away", "b")
@@ -189,8 +179,6 @@ class Script:
         self.calm()
 
     def failed_stage(self) -> None:
-        if self.is_first:
-            return
         self.document("broken", "broken")
         self.player.commands("apply broken.json -y --stages server:n1,rest")
         self.player.commands("rollout status --exit-code | rollout resume | rollout abort -o json | rollout abort")
@@ -201,8 +189,6 @@ class Script:
         self.calm()
 
     def unconfirmed(self) -> None:
-        if self.is_first:
-            return
         self.document("trial", "trial", rollout={"stages": ["server:n1"], "stage_time": "1s"})
         self.player.commands("apply trial.json -y --confirm 10m | status --exit-code | rollout status --exit-code")
         self.effects("programs before the confirmation")
@@ -210,8 +196,6 @@ class Script:
         self.calm()
 
     def migration(self) -> None:
-        if self.is_first:
-            return
         self.document("moved", branch=MOVED)
         self.player.command("apply moved.json -y --step 1")
         self.system.converged()
@@ -219,8 +203,6 @@ class Script:
         self.calm()
 
     def switchover(self) -> None:
-        if self.is_first:
-            return
         command = "trap 'exit 1' TERM; echo active >> $OUT/$0.starts; while :; do sleep 0.2; done"
         roles = self.document("calm")["roles"]
         for order, role in enumerate("ab", 1):

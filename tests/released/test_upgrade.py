@@ -11,20 +11,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.released import check, releases, session, surface, surface_diff
+from tests.released import check, releases, surface, surface_diff
 from tests.support import installation
 
 END_S = 30.0
 EVERYDAY_SEED = 2
-BREAKS_OF_0_11 = (
-    "child_takes_sigterm is",
-    "run_batch_offline --cache batch.cache --restart`: variables is",
-    "storage/kind`: exit is 64 instead of 0",
-    "partner is \"'secret",
-    'readers: batch is ["rejected"]',
-    "logo is",
-)
-IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings", "owned"}
+IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings", "owned", "sites"}
 """One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 
 
@@ -45,7 +37,7 @@ def run(module: str, *words: object) -> tuple[int, str]:
 def stored_systems() -> Iterator[object]:
     for name, archive in sorted(check.fixtures().items()):
         if name != surface.FIXTURE:
-            is_first_tier = name in IN_FIRST_TIER or archive.parent == releases.ALL[-1].folder
+            is_first_tier = name in IN_FIRST_TIER or archive.parent == releases.PREVIOUS.folder
             yield pytest.param(name, marks=() if is_first_tier else pytest.mark.extended)
 
 
@@ -62,10 +54,9 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
-@pytest.mark.parametrize("words", [f"{group[0]}{more}" for group in session.GROUPS for more in ("", " --states")])
-def test_the_recorded_session_of_a_release_gives_the_same_results(words: str) -> None:
-    """Each run is compared with the recordings of all releases in the group."""
-    code, out = run("session", installation.command(), *words.split())
+@pytest.mark.parametrize("options", [(), ("--states",)], ids=["ordinary", "states"])
+def test_the_recorded_commands_of_the_previous_release_give_the_same_results(options: tuple[str, ...]) -> None:
+    code, out = run("session", installation.command(), *options)
     assert code == 0, out
 
 
@@ -75,16 +66,9 @@ def test_a_system_with_every_kind_of_object_opens_and_offers_callers_what_it_did
     code, out = run("surface", installation.command(), tmp_path / "surface.json")
     assert code == 0, out
     now = json.loads((tmp_path / "surface.json").read_text(encoding="utf-8"))
-    for release in releases.ALL:
-        assert not sorted(set(surface_diff.differences(release.read("surface"), now))), release
+    assert not sorted(set(surface_diff.differences(releases.PREVIOUS.read("surface"), now)))
 
 
 def test_everyday_operations_differ_from_the_previous_release_only_by_corrections():
     code, out = run("everyday.compare", EVERYDAY_SEED)
     assert code == 0, out
-
-
-@pytest.mark.extended
-def test_the_everyday_operations_find_what_0_11_has_broken():
-    code, out = run("everyday.compare", 1, 2, 3, "--old", "0.10.0", "--new", "0.11.0")
-    assert (code, [one for one in BREAKS_OF_0_11 if one not in out]) == (1, []), out

@@ -4,7 +4,6 @@ corrections in `tests/released/everyday/accepted.py`.
 
 import pathlib
 
-from tests.released import releases
 from tests.released.everyday import compare
 from tests.soak import rounds
 from tests.support import installation
@@ -14,7 +13,7 @@ SEQUENCES = 3
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
     seeds = range(seed * SEQUENCES, (seed + 1) * SEQUENCES)
-    result = compare.compare(releases.ALL[-1], str(installation.command()), seeds, base)
+    result = compare.compare(str(installation.command()), seeds, base)
     counts = {"steps": result.steps, "accepted differences": result.corrections.total()}
     return rounds.Round(seed, 0.0, counts, tuple(result.breaks))
 

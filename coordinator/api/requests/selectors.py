@@ -44,7 +44,7 @@ def merge_repeated(query: Mapping[str, list[str]], user_agent: str) -> dict[str,
     return result
 
 
-def check_body(route: routes.Route, parts: parameters.RequestParts, user_agent: str = "") -> None:  # noqa: ARG001 a released parameter
+def check_body(route: routes.Route, parts: parameters.RequestParts) -> None:
     """Raise `UsageError` if a selector in the request body is blank or has an empty entry."""
     field = IN_BODY.get(route.body_type or route.request)
     if field is None or parts.path.get("action", "skip") != "skip":

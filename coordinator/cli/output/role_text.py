@@ -8,7 +8,6 @@ from tiercast.api import base, job_messages, jobs, program_messages, programs, v
 from tiercast.common import durations
 
 SHOWN = 5
-uncoloured = session.strip_colours  # its location in release 0.2.0
 WHY = {
     "crash": "crash",
     "change": "its parameters changed",

@@ -50,7 +50,7 @@ _EQUALITY = frozenset({"eq", "ne", "==", "!=", "equalto"})
 _FIELD = re.compile(r"%(?:\((?P<name>[^()%]*)\))?(?P<form>[-+ #0-9.]*[a-zA-Z%])")
 
 
-def check_condition(value: Any, line: int = 0) -> Any:  # noqa: ARG001 a released parameter
+def check_condition(value: Any) -> Any:
     """Return a value that is used as a condition, and record a warning if the value only looks false."""
     if template_values.reads_as_false(value):
         _warn_boolean(value)
@@ -65,7 +65,7 @@ def _warn_boolean(text: str) -> None:
     )
 
 
-def check_comparison(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:  # noqa: ARG001 a released parameter
+def check_comparison(operator: str, left: Any, right: Any) -> tuple[Any, Any]:
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
     if type(left) is int and type(right) is int:  # the common case in loops needs no checks
         return left, right

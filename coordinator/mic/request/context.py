@@ -543,6 +543,3 @@ def _no_driver(outputs: Iterable[object]) -> None:
     There must be nothing to send before then.
     """
     assert not tuple(outputs)
-
-
-Means, News = Dependencies, notifier.Notifier  # their names in 0.2.0

@@ -276,6 +276,3 @@ def _remove_revisions(current: State, removed: Sequence[int]) -> tuple[tuple[com
     operations += [commands.delete(keys.rollout(rollout)) for rollout in ended]
     rollouts = {key: rollout for key, rollout in current.rollouts.items() if key not in ended}
     return tuple(operations), msgspec.structs.replace(current, records=records, rollouts=rollouts)
-
-
-Past = State  # its name in 0.2.0

@@ -13,7 +13,6 @@ import msgspec
 
 from coordinator import names, program
 from coordinator.propagation.protocol import objects
-from coordinator.support import renamed_fields
 
 PROTOCOL = 14
 """The newest protocol version that this release supports. A connection uses the lower of the versions that its two
@@ -175,7 +174,7 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Set for a healthy role of the type `process`, for the list of services. It is omitted before protocol 8."""
 
 
-class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False, metaclass=renamed_fields.RenamedFields):
+class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A worker process that runs an older version than its server agent."""
 
     node: names.NodeName
@@ -204,7 +203,7 @@ NO_EPOCH = names.Epoch(0, 0)
 """The epoch of an ack that has not been sent yet, and of the shared part of a split ack."""
 
 
-class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False, metaclass=renamed_fields.RenamedFields):
+class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The content of a server's acknowledgement (ack): the server's complete state for one revision. An ack
     describes a state, not an event, so it replaces every ack with a lower `epoch`.
     """
@@ -334,7 +333,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """The base class of all frames."""
 
 
-class Hello(Frame, frozen=True, tag=1, metaclass=renamed_fields.RenamedFields):
+class Hello(Frame, frozen=True, tag=1):
     """The first frame that a child sends to a parent. It identifies the child and lists the serial numbers of the
     objects that the child has.
     """
@@ -359,7 +358,7 @@ class Hello(Frame, frozen=True, tag=1, metaclass=renamed_fields.RenamedFields):
     claim: Claim | None = None
 
 
-class Welcome(Frame, frozen=True, tag=2, metaclass=renamed_fields.RenamedFields):
+class Welcome(Frame, frozen=True, tag=2):
     """The parent's response to a hello, which accepts the connection."""
 
     protocol: int
@@ -455,7 +454,7 @@ class Rollup(Frame, frozen=True, tag=7):
     """The machines of the listed servers that have just connected, or of all connected ones in a full report."""
 
 
-class Heartbeat(Frame, frozen=True, tag=8, metaclass=renamed_fields.RenamedFields):
+class Heartbeat(Frame, frozen=True, tag=8):
     """A periodic frame that shows that the connection is alive. It also carries serial numbers, from which the peer
     can detect lost frames.
     """

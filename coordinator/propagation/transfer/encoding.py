@@ -299,6 +299,3 @@ class Assembly:
             self.trail = ()
             raise errors.ProtocolError("the digest of the received document does not match the signed revision record")
         return body
-
-
-Shelf = BodyCache  # the name in release 0.2.0

@@ -236,7 +236,7 @@ async def listen(
         assert served is not None
         member = Member(server_state.load_for_role(context), served.ctx.store, lambda: served.ctx.deps.authority)
     identity, local_address = member.local_state.identity, member.local_state.driver_env(context).local_address
-    locator = etcd_relay.LeaderLocator(member.store, identity.cluster, identity.server_id)
+    locator = etcd_relay.LeaderLocator(member.store, identity.server_id)
     proxy = etcd_relay.LeaderProxy(locator.find, local_address, locator.wait)
     try:
         from coordinator.api.etcd import forwarded_writes, leader_route, member_port  # noqa: F401, PLC0415 an extra

@@ -59,7 +59,7 @@ class LeaderLocator:
     standby that cannot finish one in time closes its connections.
     """
 
-    def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:  # noqa: ARG002 released
+    def __init__(self, store: port.Store, own: names.ServerId) -> None:
         self._store, self._own = store, own
         self._holder: tuple[names.ServerId, int, str] | None = None
         """The leader's server, the store revision of the configuration, and the server's name at that revision."""

@@ -395,6 +395,3 @@ def has_mic_role(local_state: server_state.ServerState) -> bool:
 
 def _short_id(member: str) -> str:
     return member.partition("/")[0]
-
-
-Ground = StoreEnv  # the name in release 0.2.0

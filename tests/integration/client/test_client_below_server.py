@@ -10,7 +10,6 @@ import sys
 import pytest
 
 from tests.released import python_names
-from tests.support import old_pickles
 from tests.tidy import tree
 
 COMMAND = "from coordinator.cli.start import main; main()"
@@ -122,30 +121,6 @@ def test_the_moved_modules_that_a_release_documented_work_without_a_warning():
     earlier = {"coordinator.cli.client", "coordinator.propagation.messages", "coordinator.tiers.permissions"}
     output(f"import {', '.join(sorted(documented - earlier))}")  # the earlier ones already warned in 0.8.0
     output("import tiercast; from coordinator import errors; assert errors.ConflictError is tiercast.ConflictError")
-
-
-@pytest.mark.parametrize("first", ["import tiercast.connection.retry", "import coordinator"])
-def test_former_names_work_whichever_package_is_imported_first(first):
-    output(f"""if True:
-        {first}
-        import warnings; warnings.simplefilter("ignore")
-        from coordinator import limits
-        from coordinator.client import retry
-        assert retry.Patience is retry.RetryBudget and retry.Patience.again is retry.RetryBudget.wait_for_retry
-        assert limits.ASKS_UNDER_WAY == limits.REQUESTS_IN_FLIGHT
-    """)
-
-
-def test_a_module_of_a_moved_package_is_loaded_only_once():
-    output("""if True:
-        import coordinator.client.portable.closable as former, tiercast
-        assert former.Watch is tiercast.Watch is tiercast.connection.portable.closable.Watch
-    """)
-
-
-@pytest.mark.parametrize("package", ["coordinator", "tiercast._coordinator"])
-def test_a_pickle_of_0_8_loads(package):
-    assert output(old_pickles.program(package)) == "loaded\n"
 
 
 def test_a_program_that_uses_the_local_client_can_start_commands_and_servers(local_client):

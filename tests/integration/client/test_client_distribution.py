@@ -12,7 +12,7 @@ from hatchling.builders import sdist, wheel
 
 from coordinator import program
 from distribution import client_wheel
-from tests.support import installation, old_pickles, small_client
+from tests.support import installation, small_client
 
 CHECKOUT = small_client.CHECKOUT
 
@@ -134,10 +134,6 @@ def test_the_errors_and_results_of_the_full_package_have_the_same_classes(small,
         print(type(error) is tiercast.ConflictError, error.hint, invalid is tiercast.InvalidDocumentError, version)
     """
     assert run(small, tmp_path, code) == "True retry True r2\n"
-
-
-def test_a_pickle_of_the_client_of_0_8_loads(small, tmp_path):
-    assert run(small, tmp_path, old_pickles.program("tiercast._coordinator"), PYTHONWARNINGS="error") == "loaded\n"
 
 
 def test_mypy_knows_the_types_of_the_client(small, tmp_path):

@@ -142,8 +142,8 @@ async def test_the_active_coordinator_is_found_from_its_lease_and_the_document()
         world = mic_world.World(document=document)
         async with world.running():
             other = names.ServerId("id-other")
-            assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, other).find() == found
-            assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, mic_world.FIRST).find() is None
+            assert await etcd_relay.LeaderLocator(world.store, other).find() == found
+            assert await etcd_relay.LeaderLocator(world.store, mic_world.FIRST).find() is None
 
 
 async def test_the_lookup_does_not_read_the_other_servers_or_the_history(monkeypatch) -> None:
@@ -151,5 +151,5 @@ async def test_the_lookup_does_not_read_the_other_servers_or_the_history(monkeyp
     await world.open()
     scanned, scan = [], world.store.scan
     monkeypatch.setattr(world.store, "scan", lambda prefix, **more: scanned.append(prefix) or scan(prefix, **more))
-    assert await etcd_relay.LeaderLocator(world.store, mic_world.CLUSTER, names.ServerId("id-other")).find()
+    assert await etcd_relay.LeaderLocator(world.store, names.ServerId("id-other")).find()
     assert {keys.ADMISSIONS, keys.RECORDS}.isdisjoint(scanned)

@@ -34,7 +34,7 @@ def test_a_distribution_has_the_source_and_no_private_file(checkout, tmp_path, b
     assert [name for name, data in files.items() if used_checkout.PRIVATE_TEXT in data] == []
     tracked = subprocess.check_output(["git", "ls-files", *packages], cwd=release_builds.CHECKOUT, text=True).split()
     missing = {name for name in tracked if name not in files and not name.startswith("bench/results/")}
-    assert missing <= {"bench/README.md", "coordinator/_former/private_name.py"}  # the wheel renames the latter
+    assert missing <= {"bench/README.md"}
     if project == ".":
         examples = {path.name for path in (release_builds.CHECKOUT / "examples").iterdir() if path.is_file()}
         folder = "bench/demo/examples" if builder is wheel.WheelBuilder else "examples"

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import cleanup
-from tests.support import cli_process, old_pickles
+from tests.support import cli_process
 from tests.tidy import tree
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]  # in CI, .ci/fresh runs the demo from a wheel
@@ -114,10 +114,6 @@ def test_a_type_checker_sees_the_types_of_the_python_client(installed: pathlib.P
     command = [sys.executable, "-m", "mypy", *options, "program.py"]
     result = subprocess.run(command, cwd=installed, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
-
-
-def test_a_program_with_its_own_coordinator_module_loads_its_pickles_of_0_8(installed: pathlib.Path) -> None:
-    assert ran(installed, "python", "-c", old_pickles.program("_tiercast_coordinator")) == "loaded\n"
 
 
 def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:

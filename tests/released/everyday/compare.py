@@ -1,7 +1,7 @@
 """Plays the same seeded sequences with two versions of Tiercast, and lists their differences.
 
-Usage: `python -m tests.released.everyday.compare SEED... [--old VERSION] [--new VERSION]`. By default, the last release
-is compared with the installation under test. The exit code is 1 if a difference is not listed in `accepted.py`.
+Usage: `python -m tests.released.everyday.compare SEED...`. The previous release is compared with the installation under
+test. The exit code is 1 if a difference is not listed in `accepted.py`.
 """
 
 import argparse
@@ -28,12 +28,12 @@ class Result:
 
 
 def _play(
-    pool: concurrent.futures.Executor, systems: list[system.System], seed: int, previous: releases.Release
+    pool: concurrent.futures.Executor, systems: list[system.System], seed: int
 ) -> Iterator[list[accepted.Difference]]:
     """Yield the differences after each step. If the keys differ, both versions continue with the same ones."""
     with contextlib.ExitStack() as stack:
         players = [stack.enter_context(contextlib.closing(player.Player(one, f"shop{seed}/"))) for one in systems]
-        for step in sequences.generate(seed, previous):
+        for step in sequences.generate(seed):
             old, new = pool.map(player.Player.play, players, itertools.repeat(step))
             yield [accepted.Difference(step, text, old, new) for text in session.differences(old, new)]
             if old["keys"] != new["keys"]:
@@ -41,18 +41,17 @@ def _play(
                     one.replace_keys(old["keys"])
 
 
-def compare(previous: releases.Release, new_program: str, seeds: Iterable[int], place: pathlib.Path) -> Result:
+def compare(new_program: str, seeds: Iterable[int], place: pathlib.Path) -> Result:
     """The previous release is installed in `place`, from the repository's history."""
-    programs, result = (str(released_program.install(place, previous.commit)), new_program), Result()
-    corrections = accepted.CORRECTIONS if previous == releases.ALL[-1] else ()
+    programs, result = (str(released_program.install(place, releases.PREVIOUS.commit)), new_program), Result()
     with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(len(programs)) as pool:
         systems = list(pool.map(stack.enter_context, map(player.start_system, programs, ADDRESSES)))
         for seed in seeds:
             reported: set[str] = set()
-            for number, differences in enumerate(_play(pool, systems, seed, previous), 1):
+            for number, differences in enumerate(_play(pool, systems, seed), 1):
                 result.steps += 1
                 for one in differences:
-                    if reason := next((each.reason for each in corrections if each.explains(one)), ""):
+                    if reason := next((each.reason for each in accepted.CORRECTIONS if each.explains(one)), ""):
                         result.corrections[reason] += 1
                     elif one.text not in reported:  # a wrong state usually lasts for several steps
                         reported.add(one.text)
@@ -62,16 +61,11 @@ def compare(previous: releases.Release, new_program: str, seeds: Iterable[int], 
 
 def main() -> int:
     system.isolate()
-    by_version = {release.version: release for release in releases.ALL[releases.ALL.index(releases.V0_10) :]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seeds", type=int, nargs="+")
-    parser.add_argument("--old", choices=by_version, default=releases.ALL[-1].version)
-    parser.add_argument("--new", choices=by_version)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
-        place, release = pathlib.Path(name), by_version.get(arguments.new)
-        new = released_program.install(place / "new", release.commit) if release else installation.command()
-        result = compare(by_version[arguments.old], str(new), arguments.seeds, place / "old")
+        result = compare(str(installation.command()), arguments.seeds, pathlib.Path(name))
     for reason, count in result.corrections.items():
         print(f"accepted {count} times: {reason}")
     print(*result.breaks, f"{result.steps} steps, {len(result.breaks)} other differences", sep="\n")

@@ -5,8 +5,6 @@ import random
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from tests.released import releases
-
 FOLDER = "@folder/"
 EARLIER_REVISION = "@revision"
 TAKEN_PORT = 13
@@ -63,9 +61,8 @@ def _command(line: str, *more: str, given: str = "") -> Step:
 class _Team:
     """Each public method yields the steps of one task."""
 
-    def __init__(self, seed: int, previous: releases.Release) -> None:
+    def __init__(self, seed: int) -> None:
         self._rng, self._ports = random.Random(seed), iter(range(80, 10_000))
-        self._has_0_11 = releases.ALL.index(previous) >= releases.ALL.index(releases.V0_11)
         self._file: dict[str, Any] = {}
 
     def _some(self, *options: str) -> list[str]:
@@ -139,7 +136,7 @@ class _Team:
     def run_a_service(self) -> Iterator[Step]:
         yield self._apply("--prune")
         options = self._some("--cache service.cache", f"--secrets {FOLDER}", "--separator __")
-        yield Step("start_service", (*options, *(self._some("--ready ./is-ready") if self._has_0_11 else ())))
+        yield Step("start_service", (*options, *self._some("--ready ./is-ready")))
         yield self._apply("--prune", "--wait")
         if self._rng.random() < 0.5:
             yield self._apply("--prune", "--wait", port=TAKEN_PORT)
@@ -147,10 +144,9 @@ class _Team:
         yield Step("stop_service", ())
 
     def revert_automatically(self) -> Iterator[Step]:
-        if self._has_0_11:
-            yield self._apply("--prune", "--wait")
-            port = self._rng.choice((TAKEN_PORT, next(self._ports)))
-            yield self._apply("--prune", "--auto-revert", "--stage-time", "1s", port=port)
+        yield self._apply("--prune", "--wait")
+        port = self._rng.choice((TAKEN_PORT, next(self._ports)))
+        yield self._apply("--prune", "--auto-revert", "--stage-time", "1s", port=port)
 
     def _generate(self) -> Iterator[Step]:
         yield self._apply("--schema", "schema.json")
@@ -160,6 +156,6 @@ class _Team:
             yield from getattr(self, name)()
 
 
-def generate(seed: int, previous: releases.Release) -> list[Step]:
-    """Return every task once, in a random order and with random arguments that the previous release supports."""
-    return list(_Team(seed, previous)._generate())
+def generate(seed: int) -> list[Step]:
+    """Return every task once, in a random order and with random arguments."""
+    return list(_Team(seed)._generate())

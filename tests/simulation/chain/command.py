@@ -15,7 +15,6 @@ import msgspec
 import coordinator
 import nodeagent
 import tiercast
-from coordinator._former import loader
 from coordinator.host import role_types
 from tests.simulation.chain import mutation, ordinary_days, planted, play, records, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
@@ -155,7 +154,6 @@ def prepare():
             if not any(part in module.name for part in NOT_PRELOADED):
                 importlib.import_module(module.name)
     role_types.load()
-    loader.bind_former_names()
     gc.collect()
     gc.freeze()
 

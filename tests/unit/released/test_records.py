@@ -28,7 +28,7 @@ def test_a_text_is_stored_as_the_same_bytes_under_any_name(tmp_path):
 
 
 def test_the_command_lists_and_prints_records():
-    assert {"formats", "surface", "first"} <= set(show("0.1.0").stdout.split())
+    assert {"formats", "first"} <= set(show("0.1.0").stdout.split())
     assert json.loads(show("0.1.0", "first").stdout) == releases.V0_1.read("first")
 
 

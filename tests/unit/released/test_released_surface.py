@@ -10,7 +10,7 @@ import pytest
 
 from tests.released import releases, surface, surface_diff
 
-RELEASED = releases.V0_1.read("surface")
+RELEASED = releases.PREVIOUS.read("surface")
 APPLY = RELEASED["commands"]["commands"]["apply"]
 CFG = "/api/admin/v1/cfg"
 
@@ -64,12 +64,10 @@ def test_a_change_that_breaks_a_caller_is_reported(change: Callable[[Any], objec
     assert any(named in line for line in reported(change)), reported(change)
 
 
-@pytest.mark.timeout(300)  # it compares the whole surface with that of every release
-def test_commands_routes_schema_and_role_contract_of_every_release_are_still_offered() -> None:
+@pytest.mark.timeout(300)  # it imports every command
+def test_commands_routes_schema_and_role_contract_of_the_previous_release_are_still_offered() -> None:
     declared = surface.static(str(pathlib.Path(sys.executable).with_name("tiercast")))
-    for release in releases.ALL:
-        frozen = release.read("surface")
-        assert not sorted(set(surface_diff.differences(frozen, frozen | declared))), release
+    assert not sorted(set(surface_diff.differences(RELEASED, RELEASED | declared)))
 
 
 def test_additions_are_compatible() -> None:

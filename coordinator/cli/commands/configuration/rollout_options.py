@@ -79,12 +79,7 @@ COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
 """The rollout options that `--help` lists. `--help-all` lists the others."""
 
 
-def pop_request_fields(
-    values: dict[str, Any],
-    *,
-    runs: bool = True,
-    is_rollback: bool = False,  # noqa: ARG001 a released parameter
-) -> dict[str, Any]:
+def pop_request_fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 

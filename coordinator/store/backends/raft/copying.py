@@ -21,7 +21,6 @@ from coordinator import names
 from coordinator.store import commands, image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
-from coordinator.support import renamed_fields
 from tiercast import errors
 
 BATCH_BYTES: Final = 1024 * 1024
@@ -64,7 +63,7 @@ class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
 Frame = BeginState | StateChunk | Entries
 
 
-class Source(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class Source(msgspec.Struct, frozen=True):
     """A store member's log and state at one moment, from which another server can copy the store."""
 
     members: tuple[str, ...]

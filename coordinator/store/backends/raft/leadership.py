@@ -21,7 +21,6 @@ from typing import Final
 import msgspec
 
 from coordinator.store.backends.raft import log, messages
-from coordinator.support import renamed_fields
 
 APPEND_BYTES: Final = 1088 * 1024  # fits two entries of 512 KiB, which then share one sync on the follower
 APPEND_ENTRIES: Final = 512
@@ -44,7 +43,7 @@ class ReplicationMode(enum.Enum):
     SNAPSHOT = "snapshot"  # the entries that the follower needs have been compacted
 
 
-class Progress(msgspec.Struct, metaclass=renamed_fields.RenamedFields):
+class Progress(msgspec.Struct):
     """The leader's view of one follower's replication progress."""
 
     next: int

@@ -14,7 +14,6 @@ from collections.abc import Sequence
 import msgspec
 
 from coordinator.store.backends.raft import log
-from coordinator.support import renamed_fields
 
 # Messages.
 
@@ -30,7 +29,7 @@ class SyncTimes(msgspec.Struct, frozen=True, array_like=True):
     """Whether the disk has been slow for so long that an operator should know."""
 
 
-class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1, metaclass=renamed_fields.RenamedFields):
+class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A message that requests a vote in `term`. If `pre` is set, the message is a pre-vote: it only asks whether
     the vote would be granted, and changes nothing.
 
@@ -116,7 +115,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=11):
     term: int
 
 
-class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12, metaclass=renamed_fields.RenamedFields):
+class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
@@ -276,7 +275,7 @@ class Persisted(msgspec.Struct, frozen=True):
     position: log.Position
 
 
-class Snapshotted(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class Snapshotted(msgspec.Struct, frozen=True):
     """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `compact_index`
     may be removed. A leader keeps up to `catch_up_bytes` of them for a follower that lacks them.
     """
@@ -311,7 +310,7 @@ class TransferLeadership(msgspec.Struct, frozen=True):
     to: str | None = None
 
 
-class LogSummaryReceived(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class LogSummaryReceived(msgspec.Struct, frozen=True):
     """An input to the Raft state machine: another member has connected and has sent a summary of its log."""
 
     member: str
@@ -396,7 +395,7 @@ class SendChunk(msgspec.Struct, frozen=True):
     """
 
 
-class SaveChunk(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class SaveChunk(msgspec.Struct, frozen=True):
     """An output that tells the caller to save a snapshot chunk and to respond with `InstallResponse`. Once the snapshot
     is complete and loaded, the caller must pass `SnapshotInstalled` to the Raft state machine.
     """

@@ -31,7 +31,7 @@ from coordinator import effects, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import comparison, listener, messages, peer_connection
-from coordinator.support import connection_errors, dns_names, renamed_fields, tcp
+from coordinator.support import connection_errors, dns_names, tcp
 from tiercast import errors
 from tiercast.common import limits
 
@@ -45,7 +45,7 @@ CONNECTIONS: Final = 32  # limit on connections from members; each has one, and 
 CERT_CHECK_INTERVAL_S: Final = 2.0  # checking a few certificates takes a millisecond
 
 
-class Hello(msgspec.Struct, frozen=True, array_like=True, metaclass=renamed_fields.RenamedFields):
+class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The first frame of every connection."""
 
     protocol: int

@@ -22,7 +22,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number, renamed_fields
+from coordinator.support import format_number
 from tiercast import errors
 from tiercast.common import redaction
 
@@ -59,7 +59,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     prev: log.Position
 
 
-class JournalContent(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class JournalContent(msgspec.Struct, frozen=True):
     """The content of a journal."""
 
     identity: Identity

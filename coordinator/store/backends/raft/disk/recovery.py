@@ -13,11 +13,10 @@ from coordinator import effects, names
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
-from coordinator.support import renamed_fields
 from tiercast import errors
 
 
-class OpenedMember(msgspec.Struct, frozen=True, metaclass=renamed_fields.RenamedFields):
+class OpenedMember(msgspec.Struct, frozen=True):
     """A Raft member's identity, log and state as loaded from its directory, together with its open journal."""
 
     directory: files.Files
