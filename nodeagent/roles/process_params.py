@@ -564,9 +564,10 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
 
 _UNCHECKED = role.Doubt(
     ("standby",),
-    "without `synced`, it is not known whether the standby has the data, so the group is never protected",
+    "`standby` requires `synced`, because a standby without the data must not take over",
     'set `synced` to a command that succeeds while the standby is replicating, or to ["true"] if the '
     "program keeps no data",
+    rejects_change=True,
 )
 
 

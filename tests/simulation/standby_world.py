@@ -56,6 +56,7 @@ def document(servers, places, *, position, stop_s=STOP_S):
     params = {
         "command": ["a"],
         "standby": ["b"],
+        "synced": ["d"],
         "lease": f"{stop_s + LEASE_S - STOP_S:g}s",
         "stop": {"timeout": f"{stop_s:g}s"},
         **({"position": ["c"]} if position else {}),

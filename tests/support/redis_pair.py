@@ -6,7 +6,7 @@ from coordinator import names
 from coordinator.config import model, standby
 from tests.support import builders
 
-REDIS: dict[str, Any] = {"command": ["redis-server"], "standby": ["redis-server"]}
+REDIS: dict[str, Any] = {"command": ["redis-server"], "standby": ["redis-server"], "synced": ["true"]}
 PEER = {"command": ["redis-server", "{address:redis1}:{port:redis1}"]}
 SECOND = {"group:cache": standby.Instance(names.ServerName("n2"), names.RoleName("redis2"))}
 

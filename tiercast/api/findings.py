@@ -17,6 +17,9 @@ from tiercast.common import decoding, limits, redaction, wording
 Path = tuple[str | int, ...]
 Severity = Annotated[str, decoding.open_enum("error", "warning")]
 
+IF_CHANGED = "error if changed"
+"""The severity with which a rule reports an error that applies only to what a change adds or alters."""
+
 _WORD = re.compile(r"[\w-]+")
 _CANDIDATES = 300  # names compared for a suggestion; comparing all of 100,000 would take minutes
 
@@ -40,6 +43,13 @@ class WordFinding(Finding, frozen=True):
     """
 
     word: str = ""
+
+
+class ErrorIfChanged(WordFinding, frozen=True):
+    """What `Findings` makes of the severity `IF_CHANGED`. It is a warning until it is judged against a change."""
+
+    concerns: frozenset[Path] = frozenset()
+    """The affected roles, as paths such as `roles.web1`, or else the part of the document that has the mistake."""
 
 
 class Subject(msgspec.Struct, frozen=True):
@@ -67,8 +77,11 @@ server or role that the value belongs to.
 class _Entry(msgspec.Struct):
     finding: Finding
     subjects: set[Subject]
+    concerns: set[Path]
 
     def with_count(self) -> Finding:
+        if self.concerns:
+            self.finding = msgspec.structs.replace(self.finding, concerns=frozenset(self.concerns))
         if len(self.subjects) < 2:
             return self.finding
         roles = len({subject.role for subject in self.subjects if subject.role})
@@ -87,6 +100,7 @@ class Findings:
         self._locate = locate
         self._errors: list[_Entry] = []
         self._warnings: list[_Entry] = []
+        self._if_changed: list[_Entry] = []  # not limited, because old mistakes must not hide a new one
         self._entries: dict[tuple[str, Path, str], _Entry] = {}
         self._suggestions: dict[str, str] = {}
         self._searches = 0
@@ -99,6 +113,10 @@ class Findings:
     def warn(self, rule: str, path: Path, message: str, hint: str = "") -> None:
         self.add(Finding(rule, "warning", path, message, hint))
 
+    def error_if_changed(self, rule: str, path: Path, message: str, hint: str = "") -> None:
+        """Add an error that applies only if a change adds or alters the role or the setting at `path`."""
+        self.add(Finding(rule, IF_CHANGED, path, message, hint))
+
     def add(self, finding: Finding, subject: Subject | None = None) -> None:
         """Add a validation error or warning. If an identical one already exists for another role or site, the two
         are merged into one entry that counts the affected roles and sites.
@@ -106,21 +124,29 @@ class Findings:
         self.reports += 1
         path, located = self._locate(finding.path)
         subject = subject or located
+        if finding.severity == IF_CHANGED:
+            part = ("roles", subject.role) if subject and subject.role else tuple(finding.path[:2])
+            fields = msgspec.structs.asdict(finding) | {"severity": "warning", "concerns": frozenset((part,))}
+            finding = ErrorIfChanged(**fields)
         exact = (finding.rule, path, finding.message)
         general = (finding.rule, path, _mask_subject_names(finding.message, subject))
         entry = self._entries.get(exact) or self._entries.get(general)
         if entry is None:
             entries = self._errors if finding.severity == "error" else self._warnings
-            if len(entries) >= limits.FINDINGS:
+            if isinstance(finding, ErrorIfChanged):
+                entries = self._if_changed
+            elif len(entries) >= limits.FINDINGS:
                 return
             message, hint = map(redaction.redact_tokens, (finding.message, finding.hint))
             entry = self._entries[exact] = self._entries[general] = _Entry(
-                msgspec.structs.replace(finding, path=path, message=message, hint=hint), set()
+                msgspec.structs.replace(finding, path=path, message=message, hint=hint), set(), set()
             )
             entries.append(entry)
             self._searches = 0
         if subject is not None:
             entry.subjects.add(subject)
+        if isinstance(finding, ErrorIfChanged):
+            entry.concerns |= finding.concerns
 
     def source_path(self, path: Path) -> Path:
         """Return the path at which the user wrote a value, for a message that names a second place."""
@@ -153,7 +179,9 @@ class Findings:
         errors = [entry.with_count() for entry in self._errors]
         error_paths = {finding.path for finding in errors}
         warnings = [entry.with_count() for entry in self._warnings if entry.finding.path not in error_paths]
-        return tuple((sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS])
+        undecided = [entry.with_count() for entry in self._if_changed if entry.finding.path not in error_paths]
+        limited = (sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS]
+        return (*limited, *sorted(undecided, key=_by_rule))
 
 
 def _mask_subject_names(message: str, subject: Subject | None) -> str:

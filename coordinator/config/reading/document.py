@@ -374,7 +374,7 @@ def _add_position(
     part = _part_defining(parts, finding.path)
     place = (
         part.word_position(finding.path, finding.word)
-        if isinstance(finding, findings.WordFinding)
+        if isinstance(finding, findings.WordFinding) and (finding.word or type(finding) is findings.WordFinding)
         else part.position(finding.path, key=key)
     )
     message, hint = finding.message, finding.hint
@@ -385,9 +385,10 @@ def _add_position(
         parsed = notation.format_value(scalars.resolve(written))
         message = re.sub(rf"\bfound {re.escape(parsed)}(?![\w.])", lambda _: f"found {written}", message)
         hint = hint.replace(f'"{parsed}"', f'"{written}"')
-    return findings.Finding(
-        finding.rule, finding.severity, finding.path, message, hint, place.file, place.line, place.column
-    )
+    fields = (finding.rule, finding.severity, finding.path, message, hint, place.file, place.line, place.column)
+    if isinstance(finding, findings.ErrorIfChanged):
+        return findings.ErrorIfChanged(*fields, concerns=finding.concerns)
+    return findings.Finding(*fields)
 
 
 def _paths_overlap(item: findings.Path, other: findings.Path) -> bool:

@@ -188,7 +188,8 @@ def check_params(judged: rule_input.Scope, collector: findings.Findings) -> None
             )
         for warning in check.warnings:
             path = rule_input.source_path_of(judged, placed, "params", warning.path)
-            collector.warn("S18", path, f"{placed.type} {placed.name}: {warning.message}", warning.hint)
+            report = collector.error_if_changed if warning.rejects_change else collector.warn
+            report("S18", path, f"{placed.type} {placed.name}: {warning.message}", warning.hint)
         if placed.server is not None:
             _check_port_conflicts(placed, check.ports, port_owners, collector)
 

@@ -9,6 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import (
+    altered,
     artifact_references,
     equivalence,
     expansion,
@@ -63,6 +64,7 @@ class Prepared(msgspec.Struct, frozen=True):
     body: bytes
     digest: names.Digest
     warnings: tuple[base.Fault, ...]
+    """The warnings, and the errors that apply only to what a change adds or alters; see `admit`."""
     texts: tuple[records.Text, ...]
     """The uploaded files, if there are any."""
     has_new_source: bool = False
@@ -156,7 +158,7 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
     """Return the valid document that a request refers to. Raises `InvalidError` if the document has errors,
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
-    ready = await _load_source(ctx, source)
+    ready, reported = await _load_source(ctx, source)
     if any(release_labels.of_document(ready.document)) or any(release_labels.of_document(ctx.state.document)):
         ready = await anyio.to_thread.run_sync(with_release_of, ctx, ready, ctx.state.document)
     if not source.revision:  # a stored revision has its identities
@@ -171,6 +173,11 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         ready = compare(ctx, ready)
     else:
         ready = await anyio.to_thread.run_sync(compare, ctx, ready)
+    if not source.revision:
+        judged = await judge(ctx, reported, ready.document)
+        ready = msgspec.structs.replace(
+            ready, warnings=to_api_faults(judged, {one.name: one.text for one in ready.texts})
+        )
     ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.is_mode_0_1:
         return ready
@@ -183,6 +190,35 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         raise InvalidError(message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(warnings)))
+
+
+async def judge(
+    ctx: context.RequestContext, reported: Sequence[findings.Finding], document: model.Document | None
+) -> tuple[findings.Finding, ...]:
+    """Judge the findings of a new document against the active one, and against those that are being released."""
+    if not any(isinstance(one, findings.ErrorIfChanged) for one in reported):
+        return tuple(reported)
+    state = ctx.root.state
+    revisions = {record.version.revision for record in state.rollouts_in_progress}
+    accepted = [state.document, *filter(None, [await ctx.root.document(one) for one in sorted(revisions)])]
+    if (latest := state.latest_rollout).migration is not None and latest.documents is not None:
+        accepted.append(latest.documents.ends(latest.migration)[1])
+    return await anyio.to_thread.run_sync(altered.judge, reported, document, accepted)
+
+
+def admit(ready: Prepared, source: base.Source) -> Prepared:
+    """Raise `InvalidError` if a document has errors in what it adds or alters. A stored revision is always admitted."""
+    if not findings.has_errors(ready.warnings):
+        return ready
+    if not source.revision:
+        raise _invalid(ready.warnings)
+    warnings = tuple(msgspec.structs.replace(one, severity="warning") for one in ready.warnings)
+    return msgspec.structs.replace(ready, warnings=warnings)
+
+
+def _invalid(faults: tuple[base.Fault, ...]) -> InvalidError:
+    count = wording.count(sum(fault.severity == "error" for fault in faults), "error")
+    return InvalidError(f"the document is invalid ({count})", faults)
 
 
 async def _compare_with_source(ctx: context.RequestContext, ready: Prepared, *, is_revision: bool) -> Prepared:
@@ -310,31 +346,38 @@ async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[re
     return tuple(records.Text(file.name, file.text) for file in files)
 
 
-async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
+async def _load_source(ctx: context.RequestContext, source: base.Source) -> tuple[Prepared, Sequence[findings.Finding]]:
+    """Return the document of a request, and the findings that have yet to be judged against the change."""
     _check_source(source)
     if source.revision:
-        return await revalidate_revision(ctx, source.revision)
-    if source.draft:
-        return await load_draft(ctx, source.draft)
-    return require_valid(await parse_and_validate(ctx, source.files))
+        return await revalidate_revision(ctx, source.revision), ()
+    files = await draft_files(ctx, source.draft) if source.draft else source.files
+    if source.draft and (ready := await _load_canonical_draft(ctx, source.draft, files)):
+        return ready, ()
+    read = await parse_and_validate(ctx, files)
+    if read.document is None or not read.valid:
+        raise _invalid(to_api_faults(await judge(ctx, read.findings, read.document), read.texts))
+    body = model.canonical(read.document)
+    texts = tuple(records.Text(name, text) for name, text in read.texts.items())
+    return Prepared(read.document, body, model.digest(body), (), texts, former=read.former), read.findings
 
 
-async def load_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
-    """Load a draft. Raises `NotFoundError` if it does not exist, and `InvalidError` if it has errors.
+async def _load_canonical_draft(
+    ctx: context.RequestContext, draft_id: str, files: Sequence[base.File]
+) -> Prepared | None:
+    """Load a draft from its canonical form, which is much faster to read than its text.
 
-    The canonical form is used if possible, because it is much faster to read. A draft with errors or warnings is
-    read from its text. So is a draft that adds a site, because only the text shows whether a rename is stated.
+    Return None for a draft with errors or warnings, and for a draft that adds a site, because only the text shows
+    whether a rename is stated.
     """
-    files = await draft_files(ctx, draft_id)
     record = ctx.state.drafts[draft_id]
     body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if record.valid else None
     if body is None or model.digest(body) != record.digest:
-        return require_valid(await parse_and_validate(ctx, files))
+        return None
     document = await ctx.decode_document(body)
     if document.sites.keys() - ctx.state.document.sites.keys() or await validate_flat_document(ctx, document):
-        return require_valid(await parse_and_validate(ctx, files))
-    uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
-    return Prepared(document, body, record.digest, (), uploaded_files)
+        return None
+    return Prepared(document, body, record.digest, (), tuple(records.Text(file.name, file.text) for file in files))
 
 
 async def validate_flat_document(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
@@ -394,7 +437,7 @@ async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Pre
             hint="apply the document of that revision again",
         )
     document = await ctx.decode_document(body)
-    result = await validate_flat_document(ctx, document)
+    result = altered.judge(await validate_flat_document(ctx, document), document, (document,))
     if findings.has_errors(result):
         raise InvalidError(f"revision {revision} is no longer valid", to_api_faults(result))
     return Prepared(
@@ -427,19 +470,3 @@ async def prepare_generated(
         return wrap_generated(expanded.document, files)
 
     return prepare() if len(ctx.state.body) < context.LARGE_BYTES else await anyio.to_thread.run_sync(prepare)
-
-
-def require_valid(read_: reading.Reading) -> Prepared:
-    """Convert the result of parsing and validation into a document that is ready for planning. Raises
-    `InvalidError` if the document has errors.
-    """
-    if read_.document is None or not read_.valid:
-        error_count = sum(finding.severity == "error" for finding in read_.findings)
-        raise InvalidError(
-            f"the document is invalid ({error_count} error{'' if error_count == 1 else 's'})",
-            to_api_faults(read_.findings, read_.texts),
-        )
-    body = model.canonical(read_.document)
-    uploaded_files = tuple(records.Text(name, text) for name, text in read_.texts.items())
-    warned = to_api_faults(read_.findings, read_.texts)
-    return Prepared(read_.document, body, model.digest(body), warned, uploaded_files, former=read_.former)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import model, reading
 from coordinator.config import schema as document_schema
 from coordinator.mic.config import (
     active_grants,
@@ -20,7 +20,7 @@ from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.support import name_lists
 from tiercast import errors
-from tiercast.api import base, kv, views
+from tiercast.api import base, findings, kv, views
 
 DRAFTS_KEPT = 50
 DRAFT_BYTES = 2
@@ -33,7 +33,7 @@ async def upload(ctx: context.RequestContext, caller: context.Caller, arguments:
     """
     ctx.require_writable()
     read = await document_source.parse_and_validate(ctx, arguments.files)
-    result = document_source.to_api_faults(read.findings, read.texts)
+    result = await _judged_faults(ctx, read)
     if read.document is None:
         raise document_source.InvalidError("the upload contains no document that could be saved", result)
     body = model.canonical(read.document)
@@ -43,11 +43,21 @@ async def upload(ctx: context.RequestContext, caller: context.Caller, arguments:
         draft = _find_retried_draft(ctx, caller, request)
         if draft is None:
             draft = records.Draft(
-                _draft_id(ctx), model.digest(body), len(body), read.valid, caller.name, arguments.message,
-                ctx.clock.wall(), caller.request, request,
+                _draft_id(ctx), model.digest(body), len(body), not findings.has_errors(result), caller.name,
+                arguments.message, ctx.clock.wall(), caller.request, request,
             )  # fmt: skip
-            await ctx.commit(_build_save_change(ctx, caller, draft, (texts, b"" if read.uses_defaults else body)))
+            needs_text = read.uses_defaults or any(isinstance(one, findings.ErrorIfChanged) for one in read.findings)
+            await ctx.commit(_build_save_change(ctx, caller, draft, (texts, b"" if needs_text else body)))
     return base.Uploaded(draft.id, draft.valid, draft.digest, draft.size_bytes, result)
+
+
+async def _judged_faults(ctx: context.RequestContext, read: reading.Reading) -> tuple[base.Fault, ...]:
+    """Return the errors and warnings that an apply of the document would report now."""
+    reported = read.findings
+    if read.valid and any(isinstance(one, findings.ErrorIfChanged) for one in reported):
+        files = tuple(base.File(name, text) for name, text in read.texts.items())
+        return (await document_source.prepare_document(ctx, base.Source(files=files))).warnings
+    return document_source.to_api_faults(await document_source.judge(ctx, reported, read.document), read.texts)
 
 
 def _find_retried_draft(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Draft | None:
@@ -112,8 +122,8 @@ async def validate(ctx: context.RequestContext, _caller: context.Caller, request
         except document_source.InvalidError as error:
             return base.Validated(False, error.findings)
     files = await document_source.draft_files(ctx, source.draft) if source.draft else source.files
-    read = await document_source.parse_and_validate(ctx, files)
-    return base.Validated(read.valid, document_source.to_api_faults(read.findings, read.texts))
+    reported = await _judged_faults(ctx, await document_source.parse_and_validate(ctx, files))
+    return base.Validated(not findings.has_errors(reported), reported)
 
 
 async def history(ctx: context.RequestContext, _caller: context.Caller, request: base.History) -> base.HistoryView:

@@ -496,7 +496,9 @@ def earlier_response(
 
 
 async def _load_pinned_document(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
-    return await pinning.resolve(ctx, await document_source.prepare_document(ctx, source))
+    return await pinning.resolve(
+        ctx, document_source.admit(await document_source.prepare_document(ctx, source), source)
+    )
 
 
 async def _with_default_rollback_target(
@@ -528,7 +530,8 @@ async def _document_from_history(
             message = change.message or f"rollback of {change.application} to revision {change.source.revision}"
             change = msgspec.structs.replace(change, message=message)
         try:
-            return change, await routing.with_section(ctx, caller, change.application, change.source)
+            document = await routing.with_section(ctx, caller, change.application, change.source)
+            return change, document_source.admit(document, change.source)
         except document_source.InvalidError as error:
             revision = change.source.revision
             if revision and (hint := await routing.moved_template_hint(ctx, change.application, revision)):

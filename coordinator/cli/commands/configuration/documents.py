@@ -8,7 +8,7 @@ import msgspec
 from coordinator.cli import application_filter, exits, options, session, sources, token_rights
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.config import equivalence, model, reading, release_labels, rollout_settings
+from coordinator.config import altered, equivalence, model, reading, release_labels, rollout_settings
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
 from coordinator.config.reading import application_sections, section_index
@@ -42,6 +42,7 @@ def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
     if application:
         return _validate_section(console, files, application, form)
     result = reading.check(sources.read(files), console.catalogue(), defaults.compile_target_system(console))
+    result = msgspec.structs.replace(result, findings=altered.judge(result.findings, result.document))
     name = "" if result.valid else _only_section(result)
     if name and _is_team_of(console, name):
         return _validate_section(console, files, name, form)

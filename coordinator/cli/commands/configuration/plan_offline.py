@@ -11,11 +11,12 @@ from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
-from coordinator.config import applications, equivalence, expansion, identities, model, reading
+from coordinator.config import altered, applications, equivalence, expansion, identities, model, reading
 from coordinator.config.changes import excerpt, rendering, transition, zero_counts
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.reading import application_sections, section_index
+from tiercast.api import findings as config_findings
 
 STEPS = "steps"
 """The verdict for a change that needs a migration of several steps."""
@@ -47,6 +48,8 @@ def show(
     )
     new = identities.carry_over_identities(expansion.expand(old), expansion.expand(_require_valid_document(target)))
     new = equivalence.preserve_notation(old, new, target.texts.values())
+    if config_findings.has_errors(judged := altered.judge(target.findings, new, (old,))):
+        raise findings.InvalidError(judged, target.texts)
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.DocumentInUse(None, old)], new, catalogue, today=today)
     migration = offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None

@@ -17,7 +17,7 @@ from tiercast.api import base, group_states, programs, views
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-REDIS = {"command": ["redis-server"], "standby": ["redis-server", "--replicaof", "{active}"]}
+REDIS = {"command": ["redis-server"], "standby": ["redis-server", "--replicaof", "{active}"], "synced": ["true"]}
 
 
 async def served() -> tuple[mic_world.World, service.Mic]:
