@@ -124,20 +124,10 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
     return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
-def has_only_auto_revert(rollout: model.Rollout) -> bool:
-    """Return whether a `rollout` section has `auto_revert`, and no setting that asks for gradual restarts."""
-    return rollout == model.Rollout(stage_time=rollout.stage_time, auto_revert=True)
-
-
-def has_explicit_keep(document: model.Document) -> bool:
-    """Return whether the stored form of a section that `has_only_auto_revert` has the key `keep`."""
-    return any('"keep":' in site.labels.get(ROLLOUT_LABEL, "") for site in document.sites.values())
-
-
 def for_older_servers(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
-    keys are moved into site labels. `has_keep` says whether the user has written the key `keep`, which the model
-    cannot show if the key has its default value.
+    keys are moved into site labels. `has_keep` says whether the user has written the key `keep`. Beside a lone
+    `auto_revert`, that key is part of the digest even if it has its default value.
     """
     document = _without_replace(document)
     rollout, sites = document.rollout, dict(document.sites)
@@ -148,7 +138,8 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
     if rollout is not None and master is not None and _uses_newer_settings(rollout):
-        stated = {"keep": rollout.keep} if has_keep and has_only_auto_revert(rollout) else {}
+        only_reverts = rollout == model.Rollout(stage_time=rollout.stage_time, auto_revert=True)
+        stated = {"keep": rollout.keep} if has_keep and only_reverts else {}
         text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
         labels = {**sites[master].labels, ROLLOUT_LABEL: text}
         sites[master], rollout = msgspec.structs.replace(sites[master], labels=labels), None

@@ -45,9 +45,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     document's `stage_time`, or else 30 seconds.
     """
     keep: int | None = None
-    """How many replicas of each template stay up. The default is the document's `keep`, or else 1 for a change with
-    stages, a window or `urgent`.
-    """
+    """How many replicas of each template stay up. The default is the document's `keep`, or else 1."""
     stages_default: bool = False
     """Whether `stages` is a default rather than the user's explicit choice. If so, stages that add no server are
     dropped, and a change that cannot be staged is applied without stages.
@@ -73,7 +71,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     replace: bool = False
     """End the rollout in progress, and start this one in its place."""
     urgent: bool = False
-    """Start the change immediately, with `keep` in force, on the servers that it affects. All other servers keep their
+    """Start the change immediately, but in turns, on the servers that it affects. All other servers keep their
     maintenance windows, and a rollout in progress continues.
     """
     skip_frozen: bool = False

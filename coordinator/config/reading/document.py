@@ -26,7 +26,6 @@ from coordinator.config.reading import (
     scalars,
     variable_numbers,
 )
-from coordinator.config.rules import rollouts
 from tiercast.api import findings
 from tiercast.common import decoding, limits
 
@@ -162,13 +161,6 @@ def read_traced(
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
         document = None if document is None else rollout_settings.for_older_servers(document, has_keep=has_keep)
-        is_valid = catalogue is not None and not findings.has_errors(collector.result())
-        if (
-            is_valid
-            and document is not None
-            and (warning := rollouts.missing_keep_warning(document, is_flat=compiled is None))
-        ):
-            collector.add(_add_position(parts, warning, key=True))
         for finding in filter(None, (part.format_finding for part in parts)):
             collector.add(finding)
         return TracedReading(

@@ -4,7 +4,7 @@ import contextlib
 import zoneinfo
 from collections.abc import Iterator, Sequence
 
-from coordinator.config import applications, expansion, maintenance_windows, model, replica_sets, rollout_settings
+from coordinator.config import applications, maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.config.rules import rule_input
 from tiercast import errors
 from tiercast.api import findings
@@ -69,7 +69,8 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
         if role.node is None or not (role.running and role.server and replica_sets.copy_stem(role)):
             continue
         name = replica_sets.name_of(expanded, role)
-        if name in seen or not _has_keep(document, applications.of_role(document, role.name)):
+        section = rollout_settings.of_application(document, applications.of_role(document, role.name))
+        if name in seen or not section.keep:
             continue
         replicas = (one for one in expanded.by_server[role.server] if replica_sets.name_of(expanded, one) == name)
         copies = replica_sets.copies_on_server(role, replicas)
@@ -83,46 +84,6 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
                 "together despite `keep`",
                 "remove `node`, so that each copy has its own worker process",
             )
-
-
-def _has_keep(document: model.Document, application: str) -> bool:
-    section = rollout_settings.of_application(document, application)
-    own = document.applications.get(application)
-    is_written = section != model.Rollout() or document.rollout is not None or bool(own and (own.rollout or own.window))
-    return section.keep > 0 and (is_written or maintenance_windows.has_site_windows(document))
-
-
-def missing_keep_warning(document: model.Document, *, is_flat: bool) -> findings.Finding | None:
-    """Return a warning if the release decides whether replicas restart together, because the `rollout` section has only
-    `auto_revert`. The document must be valid and in its stored form, which shows whether `keep` is written.
-    """
-    section = rollout_settings.of_document(document)
-    if not rollout_settings.has_only_auto_revert(section) or rollout_settings.has_explicit_keep(document):
-        return None
-    if not _has_replicas(expansion.expand(document), is_flat=is_flat):
-        return None
-    return findings.Finding(
-        "S19",
-        "warning",
-        ("rollout", "auto_revert"),
-        "without `keep`, replicas restart together, except in release 0.5.0 and the compatibility modes 0.5 and 0.6",
-        "add a line to `rollout`, beside `auto_revert: true`: `keep: 1` to restart replicas in turn, or `keep: 0` to "
-        "restart them together",
-    )
-
-
-def _has_replicas(expanded: expansion.Expanded, *, is_flat: bool) -> bool:
-    """Return whether any replica set has roles on several servers. Tiercast's own roles count only within a site. In a
-    flat document, all roles of one type that have no template are replicas.
-    """
-    servers: dict[tuple[str, str | None], str | None] = {}
-    for placed in (one for one in expanded.roles.values() if one.running):
-        by_type = is_flat and not expanded.document.roles[placed.name].like
-        name = placed.type if by_type else replica_sets.name_of(expanded, placed)
-        key = (name, placed.site if placed.type in model.CORE_TYPES else None)
-        if servers.setdefault(key, placed.server) != placed.server:
-            return True
-    return bool(expanded.seconds)
 
 
 def _check_stages(rollout: model.Rollout, path: findings.Path, collector: findings.Findings) -> None:

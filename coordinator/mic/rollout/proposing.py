@@ -180,7 +180,6 @@ def _resolve_policy(
     requested, document = documents
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     settings, contradictions = policy_inputs.settings_of_change(ctx, change, requested.document, change_plan.difference)
-    facts = msgspec.structs.replace(facts, implies_keep=facts.implies_keep or settings is not requested.document)
     resolved = policy.resolve(kind, change.options, settings, facts)
     policy_inputs.check_contradictions(kind, resolved, contradictions)
     ordinary = policy.resolve(kind, msgspec.structs.replace(change.options, at_once=False), settings, facts)

@@ -202,8 +202,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     --window to schedule it. With --app, if the last release is still staged, the rollback withdraws only that release.
     With --urgent, it undoes the active release instead, and the staged release continues.
 
-    Failed replicas restart immediately. Healthy replicas restart in turn if the document or the undone change has
-    stages, a window or a value for --keep.
+    Failed replicas restart immediately. Healthy replicas restart in turn.
     """
     console = session.current()
     rollout = rollout_options.pop_request_fields(given)

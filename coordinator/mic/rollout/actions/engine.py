@@ -586,10 +586,7 @@ def _undo_policy(
 ) -> rollout_record.Policy:
     """Return the policy with which an abort or an automatic revert restores `document`."""
     kind = policies.Kind.DEADLINE if is_overdue else policies.Kind.ABORT
-    facts = policies.Situation(
-        undone=policy_inputs.undone_keep(ctx, record.base.revision),
-        implies_keep=policy_inputs.implies_keep(ctx, document, record.applications),
-    )
+    facts = policies.Situation(undone=policy_inputs.undone_keep(ctx, record.base.revision))
     return policies.resolve(kind, stage_types.Options(), policy_inputs.settings(document, record.applications), facts)
 
 

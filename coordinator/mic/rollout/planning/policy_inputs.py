@@ -7,7 +7,7 @@ import msgspec
 from coordinator.config import maintenance_windows, model, rollout_settings, topology
 from coordinator.config.applications import DEFAULT
 from coordinator.config.changes import application_changes, diff, transition
-from coordinator.mic.config import active_grants, document_source, running_system, secret_pins
+from coordinator.mic.config import active_grants, document_source, secret_pins
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import owed_releases, strategy, windows
@@ -36,7 +36,6 @@ async def situation_for_change(
         only_equips_new_servers=len(change.applications) > 1 and bool(affected) and not affects_service,
         needs_migration=bool(plan.refusals),
         restores_untried=bool(restored) and await contains_untried_release(ctx, restored),
-        implies_keep=implies_keep(ctx, document, change.applications),
     )
 
 
@@ -59,13 +58,6 @@ async def overruled_teams(
     active = await secret_pins.active_document(ctx)
     is_own = len(change.applications or concerned) == 1 and not await composition.changes_shared_part(active, requested)
     return () if is_own else reverting
-
-
-def implies_keep(ctx: context.RequestContext, document: model.Document, applications: Collection[str]) -> bool:
-    """Return whether `auto_revert` alone puts `keep` in force. It does in the compatibility modes 0.5 and 0.6, and in
-    an application's own `rollout` section, which cannot show whether the user has written the default `keep`.
-    """
-    return bool(running_system.recent_mode(ctx)) or settings(document, applications) is not document
 
 
 def settings(document: model.Document, applications: Collection[str]) -> model.Document:
@@ -139,10 +131,7 @@ def undone_keep(ctx: context.RequestContext, since: int) -> objects.MinReadyRepl
         keeps = (objects.MinReadyReplicas(change.keep, change.keep_per) for change in changes if change.keep)
         if strictest := max(keeps, key=lambda keep: keep.replicas, default=None):
             return strictest
-    return policy.keep_of(
-        settings(ctx.state.document, ctx.applications),
-        implied=implies_keep(ctx, ctx.state.document, ctx.applications),
-    )
+    return policy.keep_of(settings(ctx.state.document, ctx.applications))
 
 
 async def contains_untried_release(ctx: context.RequestContext, restored: int) -> bool:

@@ -226,7 +226,8 @@ def now_warnings(
     obstacle = _obstacle_to_stages(ctx.state.document, document, difference, is_migration=bool(plan.refusals))
     if ordinary.stages and not (policy.stages or obstacle):
         dropped.append(f"the stages {','.join(ordinary.stages)}, so no server tests the change first")
-    if ordinary.keep and not policy.keep and any(one.interrupted_locations for one in difference.roles):
+    is_chosen = ordinary.stages or ordinary.window or ordinary.keep > 1  # the forecast shows the loss of the default
+    if is_chosen and ordinary.keep and not policy.keep and any(one.interrupted_locations for one in difference.roles):
         dropped.append("`keep`, so all replicas restart together")
     if dropped and ordinary.window and not obstacle:
         command = f"tiercast rollout resume{ctx.track and f' --app {ctx.track}'} --now"

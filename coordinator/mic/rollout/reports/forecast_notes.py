@@ -72,13 +72,13 @@ def for_stop_delays(found: Sequence[projection.Restart], turns: turn_taking.Turn
         yield forecast.Note(
             LAST_REPLICA,
             f"the replicas of {wording.listing(sorted(without_keep))} restart together, so `stop.delay` lengthens the "
-            "outage; to keep one in the list of services, add `rollout: {keep: 1}` to the document, or pass --keep 1",
+            "outage; to keep one in the list of services, pass --keep 1",
         )
     if alone:
         yield forecast.Note(
             LAST_REPLICA,
             f"no replica of {wording.listing(sorted(alone))} stays up at its site, so `stop.delay` lengthens the "
-            "outage there; add a replica on another server and `rollout: {keep: 1}`, or remove the delay",
+            "outage there; add a replica on another server, or remove the delay",
         )
 
 

@@ -79,8 +79,6 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a joint change gives servers their first roles and affects no other server, as a new branch does."""
     restores_untried: bool = False
     """Whether the change is a rollback to a revision with a release that is waiting, and that no server has started."""
-    implies_keep: bool = False
-    """Whether `auto_revert` alone puts `keep` in force, as it did in release 0.5.0."""
     is_pin_or_rotation: bool = False
     """Whether the change passes the rollout as an owed release, which can be reverted."""
     replaces_release: bool = False
@@ -245,15 +243,9 @@ def unused_setting_warnings(kind: Kind, policy: Policy, situation: Situation) ->
             yield f"the setting `{name}` does not apply, because {cause}"
 
 
-def keep_of(document: model.Document, *, implied: bool = True) -> objects.MinReadyReplicas:
-    """Return the `keep` that a document asks for. A `rollout` section does, because its `keep` defaults to 1. However,
-    a section that only watches a change with `auto_revert` must state `keep`, unless `implied` is set.
-    """
+def keep_of(document: model.Document) -> objects.MinReadyReplicas:
+    """Return the `keep` of a document."""
     section = rollout_settings.of_document(document)
-    if section == _DEFAULTS and document.rollout is None:
-        return objects.MinReadyReplicas()
-    if rollout_settings.has_only_auto_revert(section) and not (implied or rollout_settings.has_explicit_keep(document)):
-        return objects.MinReadyReplicas()
     return objects.MinReadyReplicas(
         section.keep, section.keep_per or (replica_sets.SITE if section.by == "site" else "")
     )
@@ -321,12 +313,9 @@ def _resolve_keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
         return _Setting(0, PolicyValueSource.OPTION)
     if given.kind in UNDOS and given.situation.undone.replicas:
         return _Setting(given.situation.undone.replicas, PolicyValueSource.KIND)
-    written = keep_of(given.document, implied=given.situation.implies_keep).replicas
-    if given.kind is Kind.UPGRADE_ROLLBACK and not written:  # the changes that servers owe still take turns
+    if given.kind is Kind.UPGRADE_ROLLBACK and not given.section.keep:  # the changes that servers owe still take turns
         return _Setting(_DEFAULTS.keep, PolicyValueSource.KIND)
-    if written or given.section.keep == 0:
-        return _Setting(written, PolicyValueSource.DOCUMENT)
-    return _Setting(_DEFAULTS.keep if asks_for_turns else 0, PolicyValueSource.DEFAULT)
+    return _from_document(given.section.keep, _DEFAULTS.keep)
 
 
 def _resolve_keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:

@@ -284,12 +284,10 @@ async def delay_warnings(chain, wanted, **options):
 async def test_a_plan_warns_if_replicas_with_a_stop_delay_restart_together(chain):
     assert await delay_warnings(chain, document("v2")) == []
     await chain.change(document(change=with_stop_delay()), 10)
-    (warning,) = await delay_warnings(chain, document("v2", change=with_stop_delay()))
+    (warning,) = await delay_warnings(chain, document("v2", change=with_stop_delay()), keep=0)
     assert warning.startswith("warning last_replica: the replicas of shop restart together")
-    assert "`rollout: {keep: 1}`" in warning
-    assert await delay_warnings(chain, document("v2", rollout={"keep": 1}, change=with_stop_delay())) == []
-    assert await delay_warnings(chain, document("v2", change=with_stop_delay()), keep=1) == []
-    assert await delay_warnings(chain, document(change=with_stop_delay(with_shops(b="v2")))) == [warning]
+    assert await delay_warnings(chain, document("v2", change=with_stop_delay())) == []
+    assert await delay_warnings(chain, document(change=with_stop_delay(with_shops(b="v2"))), keep=0) == [warning]
 
 
 async def test_a_plan_warns_if_keep_cannot_help_the_only_replica_with_a_stop_delay(chain):

@@ -137,7 +137,7 @@ async def test_a_paused_rollout_by_site_finishes_the_site_that_it_has_begun(chai
 async def test_keep_applies_to_every_queued_server(chain, monkeypatch):
     monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
     chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24)
+    await chain.change(document("v2"), 24, keep=0)
     await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
     await chain.run(16)
     assert chain.versions() == "v1 v2 v2 v2 v2 v2"
@@ -149,7 +149,7 @@ async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
     for name in ("d1", "d2"):
         chain.agents[name].max_protocol = 7
     chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24)
+    await chain.change(document("v2"), 24, keep=0)
     await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
     await chain.run(16)
     assert set(chain.target.restart_policy.queued) == {chain.agents[name].id for name in ("d1", "d2")}
@@ -160,7 +160,7 @@ async def test_an_older_agent_that_does_not_fit_into_the_queue_is_named_in_the_s
         chain.agents[name].max_protocol = 7
     listed, omitted = sorted(chain.agents[name].id for name in ("d1", "d2"))
     chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24)
+    await chain.change(document("v2"), 24, keep=0)
     monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
     monkeypatch.setattr(limits, "LISTED_BYTES", len(listed) + 2)
     await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))

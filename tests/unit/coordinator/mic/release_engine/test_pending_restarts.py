@@ -102,7 +102,7 @@ async def test_failed_replicas_go_back_immediately(chain, version, options):
 
 async def test_a_rollback_keeps_replicas_up_that_no_relay_can_compare(chain):
     chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24)
+    await chain.change(document("v2"), 24, keep=0)
     await chain.ask(Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
     await chain.run(16)
     assert chain.versions() == "v1 v2 v2 v2 v2 v2"
@@ -249,7 +249,7 @@ async def test_a_staged_rollout_does_not_wait_for_a_broken_replica_in_maintenanc
     def breaking(argument):
         return lambda plain: plain["roles"]["shopb1"].update(params={"command": ["/bin/shop", BROKEN, argument]})
 
-    await chain.change(document(change=breaking("old")), 10)
+    await chain.change(document(change=breaking("old")), 10, keep=0)
     await chain.ask(Verb.MAINTAIN, holds.Maintain(names=("b1",), seconds=3600))
     await chain.change(document("v2", change=breaking("new")), 0, by="site", stage_s=1.0)
     assert not pending.changes_of(chain.ctx, chain.ctx.state), "a relay would make b2 wait for the broken replica"

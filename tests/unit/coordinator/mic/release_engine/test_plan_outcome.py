@@ -45,9 +45,9 @@ async def test_the_plan_promises_turns_only_where_a_replica_stays_up(
     assert warned == ["node"] * ("node" in definition)
 
 
-async def test_copies_that_share_a_node_cause_no_warning_without_keep():
+async def test_copies_that_share_a_node_cause_no_warning_with_keep_0():
     teams = await two_teams.Teams().open(source("1", "1"))
-    planned = await plan_of(teams, source("1", "1", shops(count=2, node="one")))
+    planned = await plan_of(teams, source("1", "1", {"rollout": {"keep": 0}}, shops(count=2, node="one")))
     assert [one for one in planned["findings"] if one["rule"] == "S19"] == []
 
 

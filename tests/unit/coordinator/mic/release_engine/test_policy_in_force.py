@@ -7,7 +7,7 @@ import pytest
 from coordinator.config import model
 from tests.support import branches
 from tests.support.branches import document, with_shops
-from tiercast.api import base, compatibility
+from tiercast.api import base
 
 pytestmark = pytest.mark.anyio
 PILOT = {"stages": ["label:ring=pilot", "rest"], "by": "site", "stage_time": "10m"}
@@ -35,9 +35,9 @@ def with_second_relay(plain):
 @pytest.mark.parametrize(
     ("rollout", "options"),
     [
-        (None, {"keep": 1}),
-        (None, {"keep": 1, "confirm_s": 600.0}),
-        (None, {"keep": 1, "auto_revert": True}),
+        (None, {}),
+        (None, {"confirm_s": 600.0}),
+        (None, {"auto_revert": True}),
         (None, {"keep": 1, "at_once": True}),
         (None, {"keep_per": "site"}),
         ({"keep": 1}, {}),
@@ -51,23 +51,22 @@ async def test_keep_is_in_force_without_a_stage(chain, rollout, options):
     assert (await chain.dark_sites(24), chain.versions()) == (set(), "v1 v1 v2 v2 v1 v1")
 
 
-@pytest.mark.parametrize(("rollout", "options"), [(None, {}), (PILOT, {"at_once": True})], ids=["plain", "now"])
-async def test_replicas_restart_together_if_nothing_asks_for_keep(chain, rollout, options):
+@pytest.mark.parametrize(
+    ("rollout", "options"),
+    [({"keep": 0}, {}), (None, {"keep": 0}), (None, {"at_once": True}), (PILOT, {"at_once": True})],
+    ids=str,
+)
+async def test_replicas_restart_together_only_on_request(chain, rollout, options):
     await chain.change(document("v2", rollout=rollout), 2, **options)
     assert chain.versions() == "v2 v2 v2 v2 v2 v2"
 
 
-@pytest.mark.parametrize("mode", ["", "0.5", "0.6"])
 @pytest.mark.parametrize("stated", [{}, {"keep": 0}, {"keep": 1}], ids=str)
-async def test_auto_revert_alone_follows_the_document_or_else_the_compatibility_mode(chain, stated, mode):
-    if mode:
-        await chain.ask(base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release=mode))
-    await chain.change(document("v2"), 10)
-    await chain.fail_over()
+async def test_auto_revert_alone_takes_turns_unless_keep_is_0(chain, stated):
     plain = json.loads(model.canonical(document("v3"))) | {"rollout": {"auto_revert": True, **stated}}
     source = base.Source(files=(base.File("system.json", json.dumps(plain)),))
     assert (await chain.ask(base.Verb.APPLY, base.Apply(source=source)))[0] == ""
-    assert chain.record.policy.keep == stated.get("keep", bool(mode))
+    assert chain.record.policy.keep == stated.get("keep", 1)
 
 
 @pytest.mark.parametrize("options", [{}, {"stages": ("site:a", "rest")}], ids=["default", "option"])

@@ -39,7 +39,7 @@ async def test_the_rollback_of_a_hotfix_keeps_a_waiting_release_and_an_earlier_h
 
 async def test_a_revision_that_waits_for_a_thaw_has_not_failed(chain):
     await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site="b", message="stocktaking"))
-    await chain.change(document("v2"), 10, skip_frozen=True)
+    await chain.change(document("v2"), 40, skip_frozen=True)
     await chain.change(document("v2", change=with_shops(a="typo")), 10)
     assert await target_of(chain) == 3
 

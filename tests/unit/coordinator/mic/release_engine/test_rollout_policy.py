@@ -90,10 +90,8 @@ def expected(kind, options, section):
     wants_turns = result["stages"][0] or result["window"][0] or options.urgent or options.keep_per
     if options.keep or (options.at_once and not wants_turns):
         result["keep"] = options.keep or 0, "option"
-    elif section is not None and section != {"auto_revert": True}:
-        result["keep"] = written.get("keep", 1), "document"
     else:
-        result["keep"] = (1, "kind") if kind is Kind.UPGRADE_ROLLBACK else (int(bool(wants_turns)), "default")
+        result["keep"] = merged(None, "keep", 1)
     return result
 
 

@@ -78,9 +78,10 @@ async def test_an_urgent_change_must_not_modify_what_the_staged_rollout_modifies
 
 
 async def test_a_revert_goes_in_turn_while_a_server_owes_a_change_with_a_window(chain):
+    await chain.change(document(rollout={"keep": 0}), 10)
     ctx = chain.ctx
     assert policy_inputs.undone_keep(ctx, ctx.state.version.revision).replicas == 0
-    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(document("v2", rollout={"keep": 0}), 10, window=NIGHT, keep=1)
     assert policy_inputs.undone_keep(ctx, ctx.state.version.revision).replicas == 1
 
 
@@ -109,10 +110,7 @@ async def test_a_frozen_site_is_skipped_and_catches_up_after_the_thaw(chain, opt
     await chain.change(document("v2", change=with_shops(a="v3")), 10)
     assert chain.versions() == "v3 v3 v1 v1 v2 v2"
     await chain.ask(Verb.THAW, holds.Thaw(site="b"))
-    assert (await chain.dark_sites(20), chain.versions()) == (
-        set() if options else {"b"},
-        "v3 v3 v2 v2 v2 v2",
-    )
+    assert (await chain.dark_sites(20), chain.versions()) == (set(), "v3 v3 v2 v2 v2 v2")
 
 
 async def interrupted(chain):
