@@ -31,6 +31,7 @@ from tests.released import (
     check_0_9,
     check_0_10,
     check_0_11,
+    check_0_12,
     etcd,
     fixture,
     records,
@@ -55,6 +56,7 @@ PARTS = {
     releases.V0_9.commit: check_0_9.parts,
     releases.V0_10.commit: check_0_10.parts,
     releases.V0_11.commit: check_0_11.parts,
+    releases.V0_12.commit: check_0_12.parts,
 }
 
 
@@ -82,7 +84,7 @@ def unpack(name: str, root: pathlib.Path) -> dict[str, Any]:
 
 def missing_requirement(name: str) -> str:
     """Return what this machine lacks to open a fixture, or an empty string."""
-    if name == "etcd" and not etcd.installed():
+    if name in {"etcd", check_0_12.WITH_ETCD} and not etcd.installed():
         return "needs Debian's etcd-server"
     return "needs root" if name in NEEDING_ROOT and os.geteuid() != 0 else ""
 

@@ -17,7 +17,8 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator.api import openapi, statuses
+from coordinator.api import openapi
+from coordinator.api.responses import statuses
 from coordinator.cli import exits
 from coordinator.cli import main as cli
 from tiercast.common import settings

@@ -29,8 +29,6 @@ PRELOADED = (
     "coordinator.cli.start",
     "coordinator.cli.deferred",
     "coordinator.cli.main",
-    "coordinator.cli.http.https",
-    "coordinator.client.https",  # the released path
     "tiercast.connection.https",
     "coordinator.cli.commands.status",
     "coordinator.cli.commands.configuration.revisions",

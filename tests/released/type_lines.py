@@ -199,6 +199,9 @@ def _null(info: inspect.Type) -> bool:
 def _struct(info: inspect.StructType, count: Iterator[int], above: tuple[type, ...]) -> Any:
     around = (*above, info.cls)
     given = {one.encode_name: _example(one.type, one.name, count, around) for one in info.fields}
+    for one in info.fields:  # an encoder may omit a default
+        if isinstance(one.type, inspect.LiteralType) and given[one.encode_name] == one.default:
+            given[one.encode_name] = one.type.values[0]
     if info.array_like:
         return [*([] if info.tag is None else [info.tag]), *given.values()]
     return given if info.tag is None else {info.tag_field: info.tag, **given}

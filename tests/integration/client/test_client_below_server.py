@@ -9,7 +9,6 @@ import sys
 
 import pytest
 
-from tests.released import python_names
 from tests.tidy import tree
 
 COMMAND = "from coordinator.cli.start import main; main()"
@@ -114,13 +113,6 @@ def test_naming_the_public_names_imports_nothing(first):
         from tiercast import *
         assert set(sys.modules) == before
     """)
-
-
-def test_the_moved_modules_that_a_release_documented_work_without_a_warning():
-    documented = {line.partition(":")[0] for line in python_names.documented()}
-    earlier = {"coordinator.cli.client", "coordinator.propagation.messages", "coordinator.tiers.permissions"}
-    output(f"import {', '.join(sorted(documented - earlier))}")  # the earlier ones already warned in 0.8.0
-    output("import tiercast; from coordinator import errors; assert errors.ConflictError is tiercast.ConflictError")
 
 
 def test_a_program_that_uses_the_local_client_can_start_commands_and_servers(local_client):

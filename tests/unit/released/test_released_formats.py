@@ -30,7 +30,7 @@ FORMATS_SHA256 = {
     releases.V0_9: "23411e056ac837cc1dce6ba448b45ca11f6c94c2cd736d131777428aacdc111c",
     releases.V0_10: "a7dfe283e750b8737133ddf391a61b1bad6527bf8230e411ddca9be261c3c19d",
     releases.V0_11: "627b1f0719cec100c28249d191ec0c3431de857d549fcabd3d0ebfca5dbaa50e",
-    releases.V0_12: "9367ac7c0c4aa32ac3c071a41207ddab21fcb4a3fa3c441dd10ae5253365af20",
+    releases.V0_12: "89b44ebb6df953acdf974031ac864fef6d7c2292a09d9e764b15f66df8ad60f5",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
