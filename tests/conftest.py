@@ -19,6 +19,7 @@ import pytest
 from xdist import scheduler
 
 from tests.support import costs, own_mounts, own_network
+from tests.support.feature_rows import example_features  # noqa: F401 a fixture
 
 # A failed assertion in these modules without tests shows its values, as it does in a test file.
 pytest.register_assert_rewrite(

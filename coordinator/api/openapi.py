@@ -50,7 +50,7 @@ _ABOUT_QUERY = {
     "tail": "The number of most recent lines to return.",
     "previous": "Return only the output of the program's previous run.",
     "follow": "Return only complete lines, and wait for a new line if there is none.",
-    "release": "The release to go back to, such as 0.2.0.",
+    "release": "The release to go back to, which must be the previous one.",
     "any_kind": "Return the current rollout of any kind, instead of the most recent staged rollout.",
     "id": "Act only if the migration in progress has this id.",
     "offset": "The position of the first byte to return.",

@@ -4,16 +4,12 @@ Tiercast rejects a document with an unknown key. A document may therefore use a 
 know the key (rule D13). The module is pure.
 """
 
-import re
 from collections.abc import Iterator, Mapping
 
 import msgspec
 
 from coordinator import features
 from coordinator.config import model
-from tiercast.common import units
-
-_OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
 def keys_newer_than_protocol(document: model.Document, protocol: int) -> tuple[str, ...]:
@@ -21,11 +17,7 @@ def keys_newer_than_protocol(document: model.Document, protocol: int) -> tuple[s
     once, in a form such as `servers.notes`.
     """
     lacks_keys = any(one.kind == "key" and one.since > protocol for one in features.IN_DOCUMENTS)
-    keys = tuple(dict.fromkeys(_newer_keys_in(document, "", protocol))) if lacks_keys else ()
-    stage_time = document.rollout.stage_time if document.rollout else ""
-    if protocol < units.PROTOCOL and stage_time and not _OLD_STAGE_TIME.fullmatch(stage_time):
-        return (*keys, f"rollout.stage_time={stage_time}")
-    return keys
+    return tuple(dict.fromkeys(_newer_keys_in(document, "", protocol))) if lacks_keys else ()
 
 
 def _newer_keys_in(value: object, path: str, protocol: int) -> Iterator[str]:

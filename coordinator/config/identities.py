@@ -81,28 +81,21 @@ def is_stateful(placed: _Role) -> bool:
 def carry_over_identities(
     old: expansion.Expanded,
     new: expansion.Expanded,
-    older: Collection[names.ServerName] = (),
     returning: Mapping[names.RoleName, names.RoleName] | None = None,
 ) -> model.Document:
     """Return only the document of `resolve`. `returning` has the last identities of roles that were removed earlier."""
-    return resolve(old, new, older, History(returning or {})).document
+    return resolve(old, new, History(returning or {})).document
 
 
-def resolve(
-    old: expansion.Expanded, new: expansion.Expanded, older: Collection[names.ServerName], history: History
-) -> Resolution:
-    """Give a new document the identities of the old one. The servers in `older` do not know identities, so they get one
-    only where data depends on it.
-    """
-    if not set(older).isdisjoint(document_pair.servers_of_mic(old)):
-        older = new.document.servers.keys()
-    matching = _PredecessorMatcher(old, new, older, history)
+def resolve(old: expansion.Expanded, new: expansion.Expanded, history: History) -> Resolution:
+    """Give a new document the identities of the old one."""
+    matching = _PredecessorMatcher(old, new, history)
     chosen = matching.identities()
     params: dict[names.RoleName, dict[str, str]] = collections.defaultdict(dict)
     for name, identity in chosen.items():
         if identity != new.roles[name].identity:
             params[name][expansion.IDENTITY] = identity
-    for name, group in _group_identities(old, new, chosen, older):
+    for name, group in _group_identities(old, new, chosen):
         params[name][expansion.GROUP_IDENTITY] = group
     roles = new.document.roles
     changed = {
@@ -165,15 +158,9 @@ class _PredecessorMatcher:
     directory, so a program need not be declared stateful to keep it.
     """
 
-    def __init__(
-        self,
-        old: expansion.Expanded,
-        new: expansion.Expanded,
-        older: Container[names.ServerName],
-        history: History,
-    ) -> None:
+    def __init__(self, old: expansion.Expanded, new: expansion.Expanded, history: History) -> None:
         self.ambiguities: list[Ambiguity] = []
-        self._old, self._new, self._older, self._history = old, new, older, history
+        self._old, self._new, self._history = old, new, history
         self._chosen: dict[names.RoleName, names.RoleName] = {}
         self._inferred: list[tuple[_Role, _Role]] = []
 
@@ -219,12 +206,6 @@ class _PredecessorMatcher:
             for (old, new), pattern in zip(self._inferred, patterns, strict=True)
         )
 
-    def _inherit(self, old: _Role, new: _Role) -> bool:
-        is_possible = is_stateful(old) or new.server not in self._older
-        if is_possible:
-            self._chosen[new.name] = old.identity
-        return is_possible
-
     def _check_reused_name(self, placed: _Role, gone: Mapping[names.RoleName, _Role]) -> None:
         """An earlier file may list a role under a name that another role has taken since."""
         for identity in sorted({placed.name, *self._history.earlier.get(placed.name, ())}):
@@ -245,8 +226,8 @@ class _PredecessorMatcher:
             new = next((added[names.RoleName(one)] for one in candidates if one and one in added), None)
             if new is not None and new.type == old.type:
                 del gone[old.identity]
-                if self._inherit(old, new):
-                    del added[new.name]
+                self._chosen[new.name] = old.identity
+                del added[new.name]
 
     def _match_settings(self, gone: Collection[_Role], added: Iterable[_Role], used: Container[str]) -> None:
         """Pair the roles that differ only in their names."""
@@ -267,7 +248,8 @@ class _PredecessorMatcher:
                 has_own_data = last is not None and last not in used
                 if len(same) != 1 or counts[same[0].name] > 1 or has_own_data:
                     unpaired.append((new, last if last and has_own_data else _unused_name(new.name, used)))
-                elif self._inherit(same[0], new):
+                else:
+                    self._chosen[new.name] = same[0].identity
                     self._inferred.append((same[0], new))
             taken = {self._chosen.get(new.name) for new in new_roles}
             for new, own in unpaired:
@@ -323,7 +305,6 @@ def _group_identities(
     old: expansion.Expanded,
     new: expansion.Expanded,
     roles: Mapping[names.RoleName, names.RoleName],
-    older: Collection[names.ServerName],
 ) -> Iterator[tuple[names.RoleName, str]]:
     """Yield each role whose group needs an identity, with that identity. `roles` has the identities of the roles."""
     before, after = _standby_groups(old), _standby_groups(new)
@@ -338,13 +319,11 @@ def _group_identities(
         if (identity := _written_identity(members) or known.get(group))
     }
     former = {one.identity: group for group, members in before.items() for one in members if group not in after}
-    old_sites = {site for server, site in topology.site_by_server(new.document).items() if server in older}
     used = set(chosen.values())
     for group in sorted(after.keys() - chosen.keys()):
         sources = {former.get(roles.get(one.name, one.name)) for one in after[group]} - {None}
         inherited = known[sources.pop() or ""] if len(sources) == 1 else group
-        is_usable = inherited not in used and old_sites.isdisjoint(one.site for one in after[group])
-        chosen[group] = inherited if is_usable else _unused_name(group, used)
+        chosen[group] = inherited if inherited not in used else _unused_name(group, used)
         used.add(chosen[group])
     for group, identity in chosen.items():
         for placed in after[group]:

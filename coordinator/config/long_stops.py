@@ -13,12 +13,6 @@ from tiercast.common import limits
 DRAINING = "draining"
 
 
-def excessive_timeout_s(role_type: str, params: Mapping[str, object]) -> float:
-    """Return a program's `stop.timeout` if it exceeds the usual limit, and otherwise 0. `params` need not be valid."""
-    seconds = _stop_duration_s(role_type, params, "timeout", 0.0)
-    return min(seconds, limits.LONG_STOP_S) if seconds > limits.SHORT_STOP_S else 0.0
-
-
 def delay_s(role_type: str, params: Mapping[str, object]) -> float:
     """Return a program's `stop.delay`. `params` need not be valid."""
     return _stop_duration_s(role_type, params, "delay", 0.0)
@@ -29,9 +23,9 @@ def drain_timeout_s(role_type: str, params: Mapping[str, object]) -> float:
 
     Even a short delay counts, because delays always take their whole time, and add up along `start_after`.
     """
-    if not delay_s(role_type, params):
-        return excessive_timeout_s(role_type, params)
     timeout_s = _stop_duration_s(role_type, params, "timeout", limits.STOP_TIMEOUT_S)
+    if not delay_s(role_type, params) and timeout_s <= limits.SHORT_STOP_S:
+        return 0.0
     return min(delay_s(role_type, params) + timeout_s, limits.LONG_STOP_S)
 
 

@@ -68,7 +68,7 @@ class Window(msgspec.Struct, frozen=True):
 
     @property
     def is_daily(self) -> bool:
-        """Whether the window is the same single period on every day, which is all that release 0.3.0 supports."""
+        """Whether the window is the same single period on every day."""
         return len(self.periods) == 1 and not self.periods[0].days_text
 
     def is_open(self, wall: float, zone: dt.tzinfo) -> bool:

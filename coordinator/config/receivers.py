@@ -106,12 +106,6 @@ class Receiver(model.Struct, frozen=True):
         return units.parse_duration_s(self.heartbeat) if self.heartbeat else 0.0
 
     @property
-    def needs_protocol_7(self) -> bool:
-        """Whether the receiver has a setting with which a coordinator of release 0.5.0 would ignore all receivers."""
-        released = Receiver(self.url, self.format, self.after, self.sites, self.severity)
-        return self != released or self.format not in {"alertmanager", "slack"}
-
-    @property
     def secret(self) -> str:
         """The name of the secret that holds the URL, or an empty string."""
         return self.url.secret if isinstance(self.url, SecretUrl) else ""

@@ -463,7 +463,7 @@ class Convergence:
         """
         if self.expected.has_reverted(ack):
             return Sync.REVERTED
-        early = self.expected.for_server(server, request.site, ack)
+        early = self.expected.for_server(server, request.site)
         if early is None:
             return reached
         if ack is None or (ack.version, ack.digest) != early:
@@ -626,7 +626,7 @@ class Convergence:
     def _state_reason(self, server: names.ServerId) -> str:
         facts = self.facts[server]
         ack = facts.ack
-        early = self.expected.for_server(server, self.targets[server].site, ack) if self.expected else None
+        early = self.expected.for_server(server, self.targets[server].site) if self.expected else None
         version = self.version if early is None else early[0]
         match facts.sync:
             case Sync.CONVERGED | Sync.PARKED:

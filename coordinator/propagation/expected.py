@@ -41,21 +41,14 @@ class ExpectedRevisions:
     def __bool__(self) -> bool:
         return self._target is not None
 
-    def for_server(
-        self, server: names.ServerId, site: names.SiteName, ack: messages.AckState | None = None
-    ) -> Runs | None:
+    def for_server(self, server: names.ServerId, site: names.SiteName) -> Runs | None:
         """Return the version and digest of the prepared revision if a staged rollout has already reached this
         server. Return None if the server should run the active revision.
-
-        `ack` is the server's last ack, which shows whether the server's Tiercast version is too old for staged
-        rollouts.
         """
         target = self._target
         if target is None or target.prepared is None:
             return None
         if not all(effective.is_reached_by_staged_rollout(one, server, site) for one in self._views):
-            return None
-        if ack is not None and ack.max_protocol < effective.SINCE:
             return None
         return effective.version(target, target.prepared), target.prepared.digest
 
@@ -92,7 +85,7 @@ class ExpectedRevisions:
     def count(self, server: names.ServerId, site: names.SiteName, facts: server_facts.Facts) -> None:
         """Update the server counts of a staged rollout with the current state of one server."""
         self._drop(server)
-        if self.for_server(server, site, facts.ack) is not None:
+        if self.for_server(server, site) is not None:
             self._ahead[server] = facts.sync, facts.reachable
             self._counts[facts.sync] += 1
             self._reachable += facts.reachable

@@ -19,5 +19,4 @@ TYPE = role.RoleType(
     reads_document=False,
     ports=greeter_params.ports,
     hot=greeter_params.can_reload,
-    newer=greeter_params.unsupported_params,
 )

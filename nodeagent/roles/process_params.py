@@ -4,13 +4,13 @@ cheap to import.
 
 import re
 import signal
-from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Literal
+from collections.abc import Iterator
+from typing import Annotated, Literal
 
 import msgspec
 
-from coordinator import features, role
-from coordinator.config import artifact_references, long_stops, render_check
+from coordinator import role
+from coordinator.config import artifact_references, render_check
 from coordinator.host import settings_variables
 from nodeagent.roles import command_warnings, durations, placeholders, probe_params, secret_params
 from tiercast import errors
@@ -38,10 +38,6 @@ Name = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,79}$(?!\n)
 Size = Annotated[str, msgspec.Meta(pattern=units.SIZE_PATTERN, examples=["512M", "1.5G"])]
 IO_PRIORITIES = {"idle": 3 << 13, "low": 2 << 13 | 7, "normal": 0, "high": 2 << 13}
 """The I/O scheduling class and level of each priority, in the format of ioprio_set(2)."""
-_WITH_UNITS = (
-    *("start_timeout", "stop.timeout", "lease", "limits.memory"),
-    *(f"{probe}.{key}" for probe in ("ready", "health") for key in ("after", "interval", "timeout")),
-)
 
 
 def size_bytes(text: str | None) -> int | None:
@@ -634,10 +630,3 @@ def _file_templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ..
             yield ("files", name), file
         elif file.placeholders:
             yield ("files", name, "text"), file.text
-
-
-def unsupported_params(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the durations and sizes that a server with this protocol version does not accept."""
-    is_too_long = protocol < features.LONG_STOP.since and long_stops.excessive_timeout_s("process", params)
-    too_long = (f"stop.timeout={params['stop']['timeout']}",) if is_too_long else ()
-    return tuple(dict.fromkeys((*units.unsupported_spellings(params, _WITH_UNITS, protocol), *too_long)))

@@ -48,7 +48,6 @@ TYPE = role.RoleType(
     keeps_data=True,
     patience_s=process_params.ready_timeout_s,
     doubts=process_params.find_warnings,
-    newer=process_params.unsupported_params,
     rehearse=_dry_run_program,
     cancellable=True,
     takes_secrets=True,

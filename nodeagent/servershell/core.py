@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator import features, names, program
+from coordinator import names, program
 from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import object_verifier, prepared_body, subscriber
@@ -396,9 +396,6 @@ class Shell:
             self._refused = None
         self.workers.trust = self.content.trust.raw
         own = self.admission
-        self.revisions.has_older_workers = any(
-            one.max_protocol < features.EARLIER_REVISIONS.since for one in self.nodes.values()
-        )
         timer_starts = self.revisions.choose(own, now)
         outputs: list[Output] = [*self._save_running_revision(), events.ContentChanged()]
         outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []
@@ -416,7 +413,6 @@ class Shell:
 
     def _plan_workers(self, own: objects.Admission | None) -> None:
         revisions, nodes = self.revisions, self.revisions.nodes(own)
-        self.workers.chooses = any(one.content.runs is not None for one in revisions.by_name.values())
         owners = {planned.name: name for name, group in nodes.items() for planned in group}
         self.workers.plan((planned for group in nodes.values() for planned in group), owners)
         for name, one in revisions.by_name.items():

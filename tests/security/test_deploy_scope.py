@@ -24,7 +24,7 @@ from tests.security.team_changes import (
 from tests.support import artifact_trees, granted_teams, mic_world, two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import CANARY, NIGHT, files, settings
-from tiercast.api import artifacts, base, compatibility, jobs, people, programs, secrets
+from tiercast.api import artifacts, base, jobs, people, programs, secrets
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -119,11 +119,6 @@ async def test_a_request_that_waits_for_the_lock_is_checked_against_the_state_th
             tasks.start_soon(request)
             await mic_world.until(lambda number=waiting: teams.ctx.queues["changes"] == number)
     assert (results[0][0], teams.ctx.state.audit_next) == ("not_allowed", before + 2)
-
-
-async def test_the_check_for_a_downgrade_names_the_tokens_that_would_stop_working():
-    view = await (await teams_with()).answer(Verb.DOWNGRADE, compatibility.CheckDowngrade(release="0.6.0"))
-    assert any("signs-ci" in warning for warning in view["warnings"])
 
 
 async def test_a_token_of_a_team_cannot_obtain_a_wider_one():

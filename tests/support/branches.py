@@ -9,7 +9,7 @@ import random
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import expansion, model
 from coordinator.mic.rollout.actions import controller
 from coordinator.propagation import operations
@@ -246,7 +246,7 @@ class Chain:
 
     def _postponed_fix(self, agent, wanted):
         named = effective.earlier_revisions(agent.target, agent.site)
-        if not named or agent.pointer is None or agent.max_protocol < features.EARLIER_REVISIONS.since:
+        if not named or agent.pointer is None:
             return None
         body = model.canonical(self.documents[agent.target.active.digest].document)
         versions = (effective.version(agent.target, one) for one in (agent.pointer, wanted))

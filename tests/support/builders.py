@@ -73,7 +73,6 @@ CATALOGUE: role.Catalogue = {
             ports=_ready_port,
             stateful=lambda params: params.stateful,
             hot=_files_alone,
-            newer=lambda given, protocol: ("check",) if "check" in given and protocol < 2 else (),
         ),
         _type("greeter", GreeterParams, ports=_port, hot=lambda old, new: old.port == new.port),
         _type("pair", role.Params, unique_order=True),

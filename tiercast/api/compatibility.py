@@ -4,7 +4,7 @@ from typing import Literal
 
 import msgspec
 
-Release = Literal["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+Release = Literal["0.12.0"]
 
 
 class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -33,8 +33,8 @@ class Obstacle(msgspec.Struct, frozen=True):
     """Something that must be resolved before a downgrade."""
 
     code: str
-    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level`,
-    `site_limit` or `standby`. Later versions may add values.
+    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind` or `store_level`. Later
+    versions may add values.
     """
     message: str
     hint: str

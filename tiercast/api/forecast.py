@@ -100,7 +100,7 @@ class Note(msgspec.Struct, frozen=True):
     """Something that can delay a restart or interrupt a service."""
 
     kind: str
-    """One of `last_replica`, `keep`, `busy`, `older_agent`, `stages`, `rollout`, `revert`, `undo` and `source`. Later
+    """One of `last_replica`, `keep`, `busy`, `stages`, `rollout`, `revert`, `undo` and `source`. Later
     versions may add values.
     """
     message: str

@@ -14,7 +14,7 @@ NOTES = 8
 _DATE = re.compile(r"\d{4}-\d\d-\d\d ")
 _UNCHANGED = "unchanged:"
 _ORIGINS = {"kind": "implied"}
-_WARNINGS = frozenset({"last_replica", "older_agent", "source", "stages"})
+_WARNINGS = frozenset({"last_replica", "source", "stages"})
 _UNINTERRUPTED = frozenset({forecast.START, forecast.RELOAD})
 
 

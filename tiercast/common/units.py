@@ -7,8 +7,7 @@ bits per second with decimal prefixes, as network providers quote it: `256kbit`,
 
 import functools
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 _NUMBER = r"[0-9]{1,9}(?:\.[0-9]{1,6})?"
 _SECONDS_PER_UNIT = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
@@ -22,12 +21,6 @@ SIZE_FORM: Final = "a size such as 512M, 512Mi or 1.5G"
 BANDWIDTH_FORM: Final = "a bandwidth such as 256kbit, 2Mbit or 1.5Mbit/s"
 _BANDWIDTH = re.compile(rf"({_NUMBER}) ?([kKMG])(?:bit(?:/s)?|bps)")
 _BITS_PER_UNIT = {"K": 10**3, "M": 10**6, "G": 10**9}
-
-PROTOCOL: Final = 4
-"""The first protocol version whose servers accept every notation for durations and sizes that this module parses
-(rule D13).
-"""
-_OLD_DURATION_OR_SIZE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)|[1-9][0-9]{0,8}[KMG]")
 
 
 @functools.lru_cache(64)  # the roles of a large document have the same few durations
@@ -58,21 +51,3 @@ def format_size(size: int) -> str:
     """Format a number of bytes: `512 B`, `1.5 KiB`, `20.0 MiB`, `8.0 GiB`."""
     unit = next((unit for unit in reversed(_BYTES_PER_UNIT) if size >= _BYTES_PER_UNIT[unit]), "")
     return f"{size / _BYTES_PER_UNIT[unit]:.1f} {unit}iB" if unit else f"{size} B"
-
-
-def unsupported_spellings(params: Mapping[str, Any], paths: Iterable[str], protocol: int) -> tuple[str, ...]:
-    """Return the durations and sizes in `params` that a server with this protocol version cannot parse. Each is
-    formatted like `stop.timeout=1m30s`.
-
-    `paths` are the dotted names of the parameters that hold a duration or a size.
-    """
-    if protocol >= PROTOCOL:
-        return ()
-    unreadable = []
-    for path in paths:
-        value: object = params
-        for key in path.split("."):
-            value = value.get(key) if isinstance(value, Mapping) else None
-        if isinstance(value, str) and not _OLD_DURATION_OR_SIZE.fullmatch(value):
-            unreadable.append(f"{path}={value}")
-    return tuple(unreadable)

@@ -8,7 +8,7 @@ import { count, listing, time, windowTime } from "./words.js";
 const PROGRAMS = 4; // more programs are counted, and listed on demand
 const NOTES = 10;
 const ORIGINS = { option: "chosen here", document: "from the document", default: "default", kind: "implied" };
-const WARNINGS = new Set(["last_replica", "older_agent", "keep", "source", "stages"]);
+const WARNINGS = new Set(["last_replica", "keep", "source", "stages"]);
 const UNINTERRUPTED = new Set(["start", "reload", "upgrade"]);
 const CHOICES = {
   schedule: ["As scheduled", "Each site restarts in its maintenance window."],

@@ -12,12 +12,12 @@ from tiercast.connection import api_client
 _RELEASES = typing.get_args(compatibility.Release)
 
 
-@click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.2.0"))
+@click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.12.0"))
 @click.argument("release", type=click.Choice(_RELEASES))
 @options.system
 @printing.output_option("table", "json", "yaml")
 def check_downgrade(release: str, form: str) -> int:
-    """List what stands in the way of a downgrade to an earlier release.
+    """List what stands in the way of a downgrade to the previous release.
 
     The command changes nothing. It exits with code 4 if there is an obstacle.
     """

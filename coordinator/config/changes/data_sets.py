@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import features, names, role
+from coordinator import names, role
 from coordinator.config import (
     active_references,
     document_pair,
@@ -49,14 +49,8 @@ class _RunningUserRoles(msgspec.Struct, frozen=True):
     """The roles by the identity of their standby set. A role without standbys forms its own set."""
 
 
-def data_loss_obstacles(
-    rule_input: document_pair.ChangeRuleInput,
-    states: States | None = None,
-    older: Collection[names.ServerName] = (),
-) -> Iterator[_Obstacle]:
-    """Yield what endangers data in a change. The servers in `older` run a release that starts every
-    revision unchecked.
-    """
+def data_loss_obstacles(rule_input: document_pair.ChangeRuleInput, states: States | None = None) -> Iterator[_Obstacle]:
+    """Yield what endangers data in a change."""
     changed = model.changed_names(rule_input.old.roles, rule_input.new.roles)
     roles = (one.roles[name] for name in changed for one in (rule_input.old, rule_input.new) if name in one.roles)
     if not any(_has_data(rule_input, one) or expansion.IDENTITY in one.params for one in _distinct_by_params(roles)):
@@ -75,10 +69,10 @@ def data_loss_obstacles(
             if not _is_dissolved(rule_input.old, members, successors):
                 yield _split_obstacle(members, successors)
         elif states is not None:
-            yield from _check_standby_handover(members, successors, states, older)
+            yield from _check_standby_handover(members, successors, states)
         for before in members:
             if (after := new.roles.get(_key(before))) is not None:
-                yield from _check_renamed(rule_input, before, after, older)
+                yield from _check_renamed(rule_input, before, after)
 
 
 def document_obstacles(
@@ -389,9 +383,7 @@ def _steps_to_declare_successor(
     )
 
 
-def _check_standby_handover(
-    members: list[_Role], successors: list[_Role], states: States, older: Collection[names.ServerName]
-) -> Iterator[_Obstacle]:
+def _check_standby_handover(members: list[_Role], successors: list[_Role], states: States) -> Iterator[_Obstacle]:
     """Check a standby set of whose instances only `successors` remain."""
     remaining = set(map(_key, successors))
     state = {_key(one): states.get((_key(one).server, one.name), "") for one in members}
@@ -400,19 +392,7 @@ def _check_standby_handover(
     if not leaving:
         return
     title, is_synced = _title(members), any(state[one] == "synced" for one in remaining)
-    subject = f"{_format_roles(leaving)} {'may have' if active is None else 'has'} the only current copy of {title}"
-    steps = (
-        f"run `tiercast switchover {title} --to {successors[0].name}`",
-        "then repeat this change",
-    )
-    outdated = sorted(server for server in _servers(members) if server in older)
-    if outdated and "standby" not in successors[0].params:
-        message = (
-            f"{subject}, and {wording.listing(outdated)} must run "
-            f"{features.release(features.HANDOVER.since)} to hand it over first"
-        )
-        yield _Obstacle("D15", title, message, steps)
-    elif not all(one.second for one in leaving):  # the last step of a move has waited for its handover
+    if not all(one.second for one in leaving):  # the last step of a move has waited for its handover
         condition = "" if is_synced else " once that instance is synced"
         message = (
             f"{_format_roles(leaving)} stops{' and, if it is active,' if active is None else ' and'} hands over to "
@@ -421,9 +401,7 @@ def _check_standby_handover(
         yield _Obstacle("D15", title, message, (), forbids=False)
 
 
-def _check_renamed(
-    rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role, older: Collection[names.ServerName]
-) -> Iterator[_Obstacle]:
+def _check_renamed(rule_input: document_pair.ChangeRuleInput, old: _Role, new: _Role) -> Iterator[_Obstacle]:
     """Check that a role still finds its data after the role or its site has been renamed."""
     if (old.name, old.site) == (new.name, new.site):
         return
@@ -435,20 +413,6 @@ def _check_renamed(
         )
         steps = (f"write the path with the old name, or relative to {{state}}, in the params of {new.name}",)
         yield _Obstacle("D15", f"path of {old.name}", message, steps, forbids=forbids, concerns=_servers([old]))
-    if new.name not in {old.name, new.identity}:
-        users = (one for server in older for one in rule_input.new.by_server.get(server, ()) if new.lease)
-        servers = _servers(
-            [
-                new,
-                *(one for one in users if _set_of(new) in active_references.referenced_sets(rule_input.new, one)),
-            ]
-        )
-        if outdated := wording.listing(sorted(servers.intersection(older))):
-            message = (
-                f"{old.name} would be renamed to {new.name}, but the older version on {outdated} "
-                "cannot follow a renamed role"
-            )
-            yield _Obstacle("D15", old.name, message, (f"upgrade {outdated} first",), lifted=False)
 
 
 def _declares_data_at(placed: _Role, path: str) -> bool:

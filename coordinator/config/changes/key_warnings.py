@@ -4,17 +4,14 @@ site relays that ignore the scopes of tokens, and about etcd ports without TLS. 
 
 import functools
 import ipaddress
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
-from coordinator import names
 from coordinator.config import core_params, expansion, model, published_keys, references, upward_keys
 from tiercast.common import wording
 
 
-def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[names.ServerName]) -> Iterator[str]:
-    """Yield the warnings about published keys for a change from the document `old` to the document `new`. `older`
-    contains the servers that run an older version.
-    """
+def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield the warnings about published keys for a change from the document `old` to the document `new`."""
     if expansion.has_parameter(new, "keys") and (unpublished := list(dict.fromkeys(_unpublished_prefixes(old, new)))):
         yield (
             f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
@@ -29,7 +26,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded, older: Container[
             "taking entries from it"
         )
     yield from _lost_safeguards(old.document, new.document)
-    if relays := list(_relays_without_scopes(new, older)):
+    if relays := list(_relays_without_scopes(new)):
         yield (
             f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
             "set `etcd_scopes: true` to enforce the tokens' scopes, or `etcd_scopes: false` to hide this warning"
@@ -85,8 +82,8 @@ def _unpublished_prefixes(old: expansion.Expanded, new: expansion.Expanded) -> I
                 yield f"{placed.name} ({prefix})"
 
 
-def _relays_without_scopes(new: expansion.Expanded, older: Container[names.ServerName]) -> Iterator[str]:
+def _relays_without_scopes(new: expansion.Expanded) -> Iterator[str]:
     for relay in new.by_type.get(core_params.IC, ()):
         has_tokens = relay.params.get("etcd_port") and relay.params.get("etcd_tokens")
-        if has_tokens and "etcd_scopes" not in relay.params and relay.server not in older:
+        if has_tokens and "etcd_scopes" not in relay.params:
             yield relay.name

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import features, names, role
+from coordinator import names, role
 from coordinator.config import (
     core_params,
     document_pair,
@@ -26,7 +26,6 @@ from coordinator.config.changes import (
     data_sets,
     diff,
     exec_warnings,
-    grant_warnings,
     key_warnings,
     removal_guard,
     returning_data,
@@ -130,8 +129,6 @@ class _PlanInput(msgspec.Struct, frozen=True):
 
 
 _ANYWHERE = document_pair.RequestOrigin()
-KEEPS_DATA = 2
-"""The first protocol version whose servers keep the data of a role that has been removed from them."""
 
 
 def plan(  # noqa: PLR0913 the state of the world, each part by name
@@ -168,19 +165,18 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     live_documents = tuple((item, expansion.expand(item.document)) for item in live)
     inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping, displaced)
     before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
-    difference = with_restarts_of_older_workers(diff.compare_expanded(before, expanded, catalogue), older or {})
-    difference, data_warnings = _warn_of_data_loss(difference, older or {})
+    difference = diff.compare_expanded(before, expanded, catalogue)
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
-    lasting = _lasting_warnings(before, expanded, older or {})
+    lasting = tuple(RuleWarning("keys", text) for text in key_warnings.warnings(before, expanded))
     if live and target == live[0].document:
         return Plan("unchanged", difference, warnings=lasting, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.RoleAction.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
-    obstacles = _obstacles(inputs, catalogue, members, older or {}) + _stranding_obstacles(outcomes)
+    obstacles = _obstacles(inputs, catalogue, members) + _stranding_obstacles(outcomes)
     obstacles += unreadable + _skipped_server_data_risks(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
-    warnings += data_warnings + lasting
+    warnings += lasting
     texts_by_rule = {
         "exec": exec_warnings.coordinator_exec_warnings(before, expanded),
         "standby": data_sets.warnings(before, expanded),
@@ -192,16 +188,6 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     return Plan("refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals)
 
 
-def _lasting_warnings(
-    old: expansion.Expanded, new: expansion.Expanded, older: versions.Older
-) -> tuple[RuleWarning, ...]:
-    """Return the warnings that a plan shows even if the document is unchanged."""
-    return (
-        *(RuleWarning("keys", text) for text in key_warnings.warnings(old, new, older)),
-        *(RuleWarning("grants", text) for text in grant_warnings.outdated_server_warnings(new, older)),
-    )
-
-
 def plan_adoption(change: Plan) -> Plan:
     """Return the plan for a revision that a site already runs. The restored document that it replaces is older, so
     that document's instances no longer have the data, and rules D14 and D15 would protect the wrong copy.
@@ -209,54 +195,6 @@ def plan_adoption(change: Plan) -> Plan:
     refusals = tuple(one for one in change.refusals if one.rule not in data_sets.RULES)
     verdict: Verdict = "direct" if change.refusals and not refusals else change.verdict
     return msgspec.structs.replace(change, verdict=verdict, refusals=refusals)
-
-
-def with_restarts_of_older_workers(difference: diff.Difference, older: versions.Older) -> diff.Difference:
-    """Return the difference with a restart for each coordinator or site relay whose worker process is too old to
-    change its etcd port in place.
-    """
-
-    def restarts(change: diff.RoleChange) -> bool:
-        if change.action is not diff.RoleAction.HOT or change.old is None or change.placed is None:
-            return False
-        installed = older.get(change.old.server)
-        return (
-            installed is not None
-            and installed.workers.get(change.old.node, installed.agent) < features.ETCD_RELOAD.since
-            and change.placed.type in {core_params.MIC, core_params.IC}
-            and any(one.path in {"params.etcd_port", "params.etcd_certificates"} for one in change.changes)
-        )
-
-    if not (older and any(map(restarts, difference.roles))):
-        return difference
-    roles = tuple(
-        msgspec.structs.replace(one, action=diff.RoleAction.RESTART) if restarts(one) else one
-        for one in difference.roles
-    )
-    return msgspec.structs.replace(difference, roles=roles)
-
-
-def _warn_of_data_loss(
-    difference: diff.Difference, older: versions.Older
-) -> tuple[diff.Difference, tuple[RuleWarning, ...]]:
-    """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
-    roles, lost = list[diff.RoleChange](), dict[names.ServerName, list[str]]()
-    for change in difference.roles:
-        installed = None if change.old is None else older.get(change.old.server)
-        deletes_data = installed is not None and installed.agent < KEEPS_DATA
-        if change.keeps and change.old is not None and deletes_data:
-            lost.setdefault(change.old.server, []).append(change.role)
-        roles.append(msgspec.structs.replace(change, keeps="") if deletes_data else change)
-    if not lost:
-        return difference, ()
-    texts = (
-        (
-            f"{server} runs an older version, which deletes the data of {', '.join(role_names)}; upgrade {server} "
-            "first to keep the data"
-        )
-        for server, role_names in lost.items()
-    )
-    return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(RuleWarning("data", text) for text in texts)
 
 
 def _empty_document(target: model.Document) -> model.Document:
@@ -267,9 +205,7 @@ def _obstacles(
     inputs: _PlanInput,
     catalogue: role.Catalogue,
     members: frozenset[names.ServerName] | None,
-    older: versions.Older,
 ) -> tuple[change_rules.Obstacle, ...]:
-    unguarded = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
     result: dict[tuple[str, str, bool], change_rules.Obstacle] = {}
     new_places = topology.site_by_server(inputs.target.document)
     for index, (live, expanded) in enumerate(inputs.live):
@@ -289,7 +225,7 @@ def _obstacles(
             away=inputs.absent,
             stepping=inputs.stepping,
         )
-        of_data = data_sets.data_loss_obstacles(rule_input, live.instances if index == 0 else None, unguarded)
+        of_data = data_sets.data_loss_obstacles(rule_input, live.instances if index == 0 else None)
         lost = _lost_addresses(inputs, expanded)
         for obstacle in (
             *(one for one in change_rules.obstacles(rule_input) if one.rule != "D3" or one.subject not in lost),

@@ -33,7 +33,6 @@ class ParsedPart:
         self.value = value
         self.format_finding: findings.Finding | None = None
         """An error or a warning from `format_checks`, which has not been reported."""
-        self.has_json_comments = False
         self._text = text
         self._make = mark
         self._cached_marks: positions.PositionNode | None = None
@@ -145,8 +144,7 @@ def _json_or_yaml(text: document_stream.Text, plain: document_stream.Text, begin
     except json.JSONDecodeError as error:
         return _yaml_instead_of_json(text, error, is_meant_as_json=json_text.has_quoted_keys(plain.text, begin))
     part = ParsedPart(text, value, lambda: mark)
-    part.has_json_comments = plain.text != text.text
-    if part.has_json_comments and text.file and not json_comments.is_json_name(text.file):
+    if plain.text != text.text and text.file and not json_comments.is_json_name(text.file):
         of_yaml = text.fresh_copy()
         if (other := _yaml(of_yaml)) and not of_yaml.findings.result():
             other.format_finding = format_checks.not_comment(text, plain.text)

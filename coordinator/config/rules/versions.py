@@ -5,7 +5,6 @@ The rule is the same for every row of `coordinator.features`:
 - A change is rejected if it begins to use a feature that a component on a connected server does not support.
 - If that server is offline, or if the active document already needs the feature there, the change only causes a
   warning. Otherwise a server that cannot be upgraded at the moment would block every change.
-- The key `applications` is rejected for an offline server too, because that server could follow no later release.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -13,12 +12,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import features, names, role
-from coordinator.config import core_params, document_keys, expansion, receivers, references, topology
+from coordinator.config import core_params, document_keys, expansion, references, topology
 from coordinator.config.rules import change_rules
 from tiercast.common import wording
-
-_ADDRESS_KEYS = frozenset({"servers.interfaces", "servers.former"})
-_NEEDED_OFFLINE = frozenset({"applications"})
 
 
 class InstalledVersions(msgspec.Struct, frozen=True):
@@ -37,7 +33,7 @@ class FeatureUse(msgspec.Struct, frozen=True):
     """One place at which a document uses a feature."""
 
     subject: str
-    """The key, parameter or reference, such as `process.secrets`."""
+    """The key or parameter, such as `process.secrets`."""
     description: str
     feature: features.Feature
     role: expansion.PlacedRole | None = None
@@ -46,32 +42,13 @@ class FeatureUse(msgspec.Struct, frozen=True):
 def newer_feature_uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[FeatureUse]:
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.keys_newer_than_protocol(expanded.document, protocol):
-        is_name = key in _ADDRESS_KEYS and protocol >= features.AUTO_SINCE
-        yield FeatureUse(
-            f"the DNS names in {key}" if is_name else key,
-            f"a DNS name in {key}" if is_name else f"the key {key}",
-            features.Feature(protocol + 1, "key", key, features.AffectedComponents.EVERY),
-        )
-    for name, receiver in receivers.of_document(expanded.document).items():
-        if receiver.insecure_skip_verify and protocol < features.UNVERIFIED_MAIL.since:
-            yield FeatureUse(
-                f"notify.{name}.insecure_skip_verify",
-                f"`insecure_skip_verify` of the receiver {name}",
-                features.UNVERIFIED_MAIL,
-            )
-        if receiver.needs_protocol_7 and protocol < features.RECEIVER_SETTINGS.since:
-            yield FeatureUse(f"notify.{name}", f"the receiver {name}", features.RECEIVER_SETTINGS)
+        feature = features.Feature(protocol + 1, "key", key, features.AffectedComponents.EVERY)
+        yield FeatureUse(key, f"the key {key}", feature)
     owners = {references.JOB: "", references.builtin_job_type_name(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
-        listed = dict(features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol))
-        role_type = catalogue.get(placed.type)
-        for path in () if role_type is None else role_type.newer(placed.params, protocol):
-            listed.setdefault(path, *features.parameters(protocol + 1, placed.type, path))
-        for path, feature in listed.items():
+        for path, feature in features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol):
             what = "the value of the parameter" if feature.matching else "the parameter"
             yield FeatureUse(f"{placed.type}.{path}", f"{what} {path} of roles of type {placed.type}", feature, placed)
-        for reference in placed.references if protocol < features.REFERENCES.since else ():
-            yield FeatureUse(f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed)
 
 
 def outdated_components(
@@ -187,7 +164,7 @@ def obstacles(
     before = _too_old_servers_by_feature(active, catalogue, older, restarting) if needed else {}
     for (subject, description), servers in sorted(needed.items()):
         new = servers - before.get((subject, description), set())
-        blocking = {server for server in new if older[server].connected or subject in _NEEDED_OFFLINE}
+        blocking = {server for server in new if older[server].connected}
         if blocking:
             message = (
                 f"{description} cannot be read by the older version of Tiercast on {format_servers(blocking, older)}"
@@ -203,7 +180,7 @@ def obstacles(
 
 
 def format_servers(servers: Iterable[names.ServerName], older: Older) -> str:
-    """List servers with their oldest last known version, as in `n1 (0.2.0, offline)`."""
+    """List servers with their oldest last known version, as in `n1 (0.12.0, offline)`."""
     return wording.listing(_describe_server(server, older[server]) for server in sorted(servers))
 
 

@@ -7,11 +7,10 @@ from collections.abc import Mapping, Sequence
 import anyio.to_thread
 import msgspec
 
-from coordinator import features
 from coordinator.config import expansion, identities, model, secret_references
 from coordinator.config.changes import removal_guard, site_renames, transition
 from coordinator.config.migration import steps
-from coordinator.mic.config import earlier_roles, known_versions
+from coordinator.mic.config import earlier_roles
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
@@ -46,8 +45,7 @@ async def resolve(
     """Return an uploaded document with the identities that its programs have in the running system, and what had to be
     inferred. `former` has what a `tiercast/2` source states about the names of its sites.
     """
-    active, older = ctx.state.expanded, known_versions.outdated_servers(ctx)
-    outdated = {name for name, one in older.items() if one.agent < features.HANDOVER.since}
+    active = ctx.state.expanded
     history = await earlier_roles.history(ctx, document)
     added = document.sites.keys() - active.document.sites.keys()
     earlier = await earlier_roles.sites(ctx, added) if added and former is not None else {}
@@ -55,7 +53,7 @@ async def resolve(
 
     def compute() -> tuple[model.Document, InferredRenames]:
         new = expansion.expand(document, earlier=active.document)
-        roles = identities.resolve(active, new, outdated, history)
+        roles = identities.resolve(active, new, history)
         sites = (
             site_renames.analyze_added_sites(active, new, former, earlier, secrets)
             if added

@@ -7,13 +7,11 @@ import collections
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-import anyio.to_thread
-
-from coordinator.config import expansion, model, published_keys, upward_keys
+from coordinator.config import model, published_keys, upward_keys
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.keyspace.sites import effects, evaluation, losses, sections
 from coordinator.mic.kv import site_changes
-from coordinator.mic.request import context, installed_versions
+from coordinator.mic.request import context
 from coordinator.support import long_work
 from tiercast import errors
 from tiercast.api import site_values
@@ -24,18 +22,12 @@ _PLACEHOLDER: Final = b"{site}"
 
 
 async def for_document(ctx: context.RequestContext, caller: context.Caller, document: model.Document) -> list[str]:
-    """Raises `RefusedError` if a folder has sections, and the document adds a coordinator that is too old for them."""
     if (space := ctx.kv) is None:
         return []
     active = ctx.state.document
-    has_other_sites = document.sites != active.sites or document.keys != active.keys
-    if has_other_sites:
-        await space.load_schemas()
-    if space.owned.sections and installed_versions.outdated_servers(ctx):
-        expanded = await anyio.to_thread.run_sync(expansion.expand, document)
-        site_changes.require_new_coordinators(ctx, expanded, apart_from=ctx.state.expanded)
-    if not has_other_sites:
+    if document.sites == active.sites and document.keys == active.keys:
         return []
+    await space.load_schemas()
     messages = await _empty_folders(ctx, document)
     readable = key_access.Rights(caller.person, ctx.master_domain).prefixes(writes=False)
     for folder in list(space.owned.sections):

@@ -9,16 +9,14 @@ from typing import Final, NamedTuple
 import anyio.to_thread
 import msgspec
 
-from coordinator import features
 from coordinator.apitypes import digests
 from coordinator.config import upward_keys
 from coordinator.config.key_schemas import checking
-from coordinator.config.rules import versions
 from coordinator.domains import scopes
 from coordinator.mic.keyspace import folder_keys, key_access, owned_folders, schema_problems, transactions, write_lock
 from coordinator.mic.keyspace.sites import effects, sections
 from coordinator.mic.kv import site_changes
-from coordinator.mic.request import context, installed_versions
+from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.store import commands, port
 from tiercast import errors
@@ -165,13 +163,6 @@ def check_rights(ctx: context.RequestContext, caller: context.Caller, change: Sc
         raise errors.NotAllowedError(
             f"this token may not change the schema of {shown}",
             hint=f"nothing was written; ask an administrator for a token with the scope schema:{shown}",
-        )
-    known = installed_versions.outdated_servers(ctx)  # also offline ones, which can return and become the leader
-    if change.schema and (old := versions.outdated_servers(features.OWNED_FOLDERS, (), ctx.state.expanded, known)):
-        raise errors.RefusedError(
-            f"{features.OWNED_FOLDERS.name} needs version {features.release(features.OWNED_FOLDERS.since)}, but an "
-            f"older coordinator runs on {versions.format_servers(old, known)}",
-            hint=versions.upgrade_advice(old, known),
         )
 
 

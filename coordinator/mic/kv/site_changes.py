@@ -5,13 +5,11 @@ from collections.abc import Iterable, Sequence
 
 import anyio.to_thread
 
-from coordinator import features
-from coordinator.config import core_params, expansion, model, upward_keys
+from coordinator.config import model, upward_keys
 from coordinator.config.key_schemas import checking
-from coordinator.config.rules import versions
 from coordinator.mic.keyspace import folder_keys, key_access, owned_folders, transactions
 from coordinator.mic.keyspace.sites import evaluation, sections
-from coordinator.mic.request import context, installed_versions
+from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.propagation.keys import site_table
 from coordinator.store import commands
@@ -74,16 +72,14 @@ async def evaluate_write(
     is_return: bool = False,
 ) -> evaluation.Outcome:
     """Evaluate some operations, after which the folder has this schema, and these sections unless they are None.
-    Raises `UsageError` if sections would be left without a schema, `RefusedError` if a coordinator is too old for
-    them, and the errors of `sections.parse` and `evaluate`.
+    Raises `UsageError` if sections would be left without a schema, and the errors of `sections.parse` and
+    `evaluate`.
     """
     assert ctx.kv is not None, "the leader always has a keyspace"
     stored = ctx.kv.owned.sections_of(folder)
     own = stored if items is None else await anyio.to_thread.run_sync(sections.parse, folder, items, stored)
     if own and schema is None:
         raise _unowned_error(folder, has_sections=bool(stored))
-    if own and own.text != stored.text and not is_return:
-        require_new_coordinators(ctx, ctx.state.expanded)
     before, table = await read_content(ctx.kv, folder)
     base = sections.Base(folder, folder_keys.after(folder, before.base.entries.values(), operations))
     after = evaluation.FolderState(base, own, await checkers(ctx.kv.schemas, folder, schema))
@@ -109,30 +105,6 @@ def _unowned_error(folder: bytes, *, has_sections: bool) -> errors.UsageError:
         f"{shown} has no schema of its own, so it cannot have values by site",
         hint="add --schema, or name the whole folder that has the schema",
     )
-
-
-def outdated_coordinators(
-    ctx: context.RequestContext, expanded: expansion.Expanded, apart_from: expansion.Expanded | None = None
-) -> tuple[str, str]:
-    """Return the servers of a document whose coordinator would publish the base to every site, and advice. Both texts
-    are empty if there are none. Offline servers count, because they can return and become the leader.
-    """
-    known = installed_versions.outdated_servers(ctx, {one.server for one in expanded.by_type.get(core_params.MIC, ())})
-    old = set(versions.outdated_servers(features.SITE_VALUES, (), expanded, known))
-    old.difference_update(versions.outdated_servers(features.SITE_VALUES, (), apart_from, known) if apart_from else ())
-    return (versions.format_servers(old, known), versions.upgrade_advice(old, known)) if old else ("", "")
-
-
-def require_new_coordinators(
-    ctx: context.RequestContext, expanded: expansion.Expanded, apart_from: expansion.Expanded | None = None
-) -> None:
-    servers, advice = outdated_coordinators(ctx, expanded, apart_from)
-    if servers:
-        raise errors.RefusedError(
-            f"{features.SITE_VALUES.name} needs version {features.release(features.SITE_VALUES.since)}, but an older "
-            f"coordinator on {servers} would give every site the base",
-            hint=advice,
-        )
 
 
 def record_writes(outcome: evaluation.Outcome) -> list[commands.Operation]:

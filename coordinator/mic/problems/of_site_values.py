@@ -18,12 +18,6 @@ INVALID_SITE = "invalid_site"
 def find_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
     if ctx.kv is None or not ctx.kv.owned.sections:
         return
-    servers, advice = site_changes.outdated_coordinators(ctx, ctx.state.expanded)
-    if servers:
-        summary = "an older coordinator would give every site the base instead of its own settings"
-        yield problems.OpenProblem(
-            f"{problems.SETTINGS}/:sites", problems.SETTINGS, problems.WARNING, summary, servers, advice
-        )
     for folder in sorted(ctx.kv.owned.sections):
         table, name = ctx.kv.owned.table_of(folder), wording.escape_line_breaks(upward_keys.format_key(folder))
         causes = [

@@ -88,7 +88,7 @@ def _awaits_stage(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def is_ack_current(ctx: context.RequestContext, server: names.ServerId, ack: messages.AckState) -> bool:
     """Return whether an ack describes the revision that its server is meant to run."""
     observed = ctx.convergence
-    early = observed.expected.for_server(server, observed.targets[server].site, ack)
+    early = observed.expected.for_server(server, observed.targets[server].site)
     return (ack.version, ack.digest) == (early or (observed.version, observed.digest))
 
 

@@ -2,8 +2,6 @@
 reported.
 """
 
-from collections.abc import Container
-
 from coordinator import names
 from coordinator.config import topology
 from coordinator.config.rules import versions
@@ -11,15 +9,11 @@ from coordinator.mic.request import context
 from coordinator.propagation.protocol import messages
 
 
-def outdated_servers(
-    ctx: context.RequestContext, among: Container[names.ServerName | None] | None = None
-) -> dict[names.ServerName, versions.InstalledVersions]:
+def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, versions.InstalledVersions]:
     """Return the servers on which an agent or a worker process uses an older protocol."""
     view, workers = ctx.convergence, _connected_workers(ctx)
     result = {}
     for server, item in view.targets.items():
-        if among is not None and item.name not in among:
-            continue
         facts = view.facts[server]
         agent = messages.PROTOCOL if facts.ack is None else facts.ack.max_protocol
         behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}

@@ -35,10 +35,9 @@ def required(ctx: context.RequestContext, state: mic_state.State) -> tuple[objec
         for revision in {revision for revision, _ in found}:
             passed = urgent_fixes.passed_revisions(state, view.applications, revision)
             canaries_run.setdefault(revision, set()).update(passed)
-    outdated = urgent_fixes.outdated_sites(ctx) if needs else ()
     sites: dict[int, list[names.SiteName]] = {}
     for revision, site in sorted(needs):
-        if revision in state.records and site not in outdated:
+        if revision in state.records:
             sites.setdefault(revision, []).append(site)
     result = []
     for revision, listed in sites.items():

@@ -44,7 +44,7 @@ def follower_restarts(
             for other in _programs_referring_to(current, placed) if address is None else _standbys(current, placed):
                 if (server := by_name.get(names.ServerName(other.server or ""))) is not None:
                     programs = (forecast.Program(other.name, forecast.RESTART, certain=False),)
-                    yield projection.Restart(server, programs, timing, forecast.HANDOVER, None, None, is_changed=False)
+                    yield projection.Restart(server, programs, timing, forecast.HANDOVER, None, is_changed=False)
 
 
 def _standbys(expanded: expansion.Expanded, active: expansion.PlacedRole) -> Iterator[expansion.PlacedRole]:

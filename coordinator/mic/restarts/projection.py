@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
-from coordinator import features, names, role
+from coordinator import names, role
 from coordinator.config import (
     active_references,
     applications,
@@ -22,8 +22,7 @@ from coordinator.config import (
     rollout_settings,
     topology,
 )
-from coordinator.config.changes import application_changes, diff, transition
-from coordinator.config.rules import versions
+from coordinator.config.changes import application_changes, diff
 from coordinator.mic.restarts import pending
 from coordinator.mic.state import rollout_record
 from coordinator.propagation import restart_gate
@@ -49,7 +48,6 @@ class Server(msgspec.Struct, frozen=True, gc=False):
     """The revision from which the server counts the changes that it owes. It is 0 after a recovery."""
     is_waiting: bool
     """Whether the server has reported that it waits to start a newer revision."""
-    protocol: int
     fallbacks: tuple[names.RoleName, ...] = ()
     """The roles that run with earlier parameters. A change back to those parameters does not restart them."""
     is_installed: bool = True
@@ -102,8 +100,6 @@ class Restart(msgspec.Struct, frozen=True, gc=False):
     cause: str
     owed: objects.RestartConditions | None
     """The conditions that the server observes."""
-    ignored: objects.RestartConditions | None
-    """The conditions that the server would observe if its agent were not too old for them."""
     is_changed: bool
     """Whether the change itself alters a role of the server."""
     waiting_revisions: tuple[int, ...] = ()
@@ -191,8 +187,8 @@ def _depends_on_active_instance(change: diff.RoleChange, old: expansion.Expanded
 class Revisions:
     """The documents of the revisions that servers run or will run. Each pair of documents is compared only once."""
 
-    def __init__(self, catalogue: role.Catalogue, older: versions.Older | None = None) -> None:
-        self._catalogue, self.older = catalogue, older or {}
+    def __init__(self, catalogue: role.Catalogue) -> None:
+        self._catalogue = catalogue
         self.digests: dict[int, names.Digest] = {}
         self.documents: dict[names.Digest, model.Document] = {}
         self.differences: dict[_Pair, diff.Difference] = {}
@@ -210,8 +206,7 @@ class Revisions:
         """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
         needed = set(self.digests.values())
         self.documents = {key: one for key, one in earlier.documents.items() if key in needed} | self.documents
-        comparisons = list(earlier.comparisons.items()) if earlier.older == self.older else []
-        self.comparisons |= {key: one for key, one in comparisons if needed.issuperset(key[:2])}
+        self.comparisons |= {key: one for key, one in list(earlier.comparisons.items()) if needed.issuperset(key[:2])}
 
     def document(self, revision: int) -> model.Document:
         return self.documents[self.digests[revision]]
@@ -219,8 +214,7 @@ class Revisions:
     def difference(self, old: int, new: int) -> diff.Difference:
         key = self.digests[old], self.digests[new]
         if key not in self.differences:
-            difference = diff.difference(self.document(old), self.document(new), self._catalogue)
-            self.differences[key] = transition.with_restarts_of_older_workers(difference, self.older)
+            self.differences[key] = diff.difference(self.document(old), self.document(new), self._catalogue)
         wanted: Collection[str] = (self._application,) if self._application else ()
         documents = (self.document(old), self.document(new), *self._newest)
         return application_changes.restrict_difference(self.differences[key], wanted, *documents)
@@ -260,24 +254,13 @@ class TargetInterpreter:
         changes = self._changes.get(server.name, ())
         return [change for change in changes if restarts.applies_to_switch(change, server.since, wanted)]
 
-    def conditions(
-        self, server: Server, wanted: int
-    ) -> tuple[objects.RestartConditions | None, objects.RestartConditions | None]:
-        """Return the conditions that the server's agent observes, and those that it is too old to read."""
-        restart_policy = self.target.restart_policy
-        if restart_policy is None:
-            return None, None
-        owed = restarts.combine_conditions(change.conditions for change in self.changes(server, wanted))
-        if server.protocol >= features.PENDING_RESTARTS.since:
-            return owed, None
-        if server.protocol < features.WINDOW.since:
-            return None, owed
-        only_window = msgspec.structs.replace(restart_policy, pending=None)
-        return restarts.conditions(only_window, (), server.name, server.since, wanted), owed
+    def conditions(self, server: Server, wanted: int) -> objects.RestartConditions | None:
+        """Return the conditions that the server's agent observes."""
+        return restarts.combine_conditions(change.conditions for change in self.changes(server, wanted))
 
     def timing(self, server: Server, wanted: int, document: model.Document) -> Timing:
         """Return when the server switches to the revision `wanted`, which has this document."""
-        if (owed := self.conditions(server, wanted)[0]) is None:
+        if (owed := self.conditions(server, wanted)) is None:
             return _IMMEDIATELY
         key = server.site, owed, wanted, server.runs, self._hold.halts(server.id)
         if key not in self._timings:
@@ -401,7 +384,7 @@ class RestartPredictor:
                 _mark_uncertain(_with_fallbacks(programs, server)),
                 timing,
                 forecast.WAITING,
-                *self._after.conditions(server, fix),
+                self._after.conditions(server, fix),
                 is_changed=False,
                 waiting_revisions=tuple(number for number in later.waiting_revisions if number <= fix),
             )
@@ -462,9 +445,7 @@ class RestartPredictor:
         if staged and (programs := self._revisions.programs(server, server.runs, staged.revision)):
             timing = staged.activation.simulate_timing(server, owed, self._revisions.document(staged.revision))
             cause = forecast.CHANGE if staged.is_new else forecast.WAITING
-            yield self._in_stage(
-                Restart(server, _mark_uncertain(programs), timing, cause, owed, None, staged.is_new), staged
-            )
+            yield self._in_stage(Restart(server, _mark_uncertain(programs), timing, cause, owed, staged.is_new), staged)
 
     def _restart(self, server: Server, target: TargetInterpreter, wanted: int, own: Programs) -> Restart | None:
         """Return a server's switch to the revision `wanted`. `own` is the part that the change itself causes."""
@@ -522,7 +503,7 @@ class RestartPredictor:
             programs,
             timing,
             cause,
-            *target.conditions(server, wanted),
+            target.conditions(server, wanted),
             is_changed,
             new_site=site,
             old_document=old,
@@ -590,7 +571,7 @@ def later_step_restarts(step: Step, servers: Sequence[Server]) -> Iterator[Resta
                 _with_fallbacks(programs, server),
                 step.delay(step.activation.timing(current, wanted, step.document)),
                 step.cause,
-                *step.activation.conditions(current, wanted),
+                step.activation.conditions(current, wanted),
                 step.is_own,
                 new_site=site,
                 new_document=step.document,
@@ -601,7 +582,7 @@ def step_restart_after_joining(step: Step, server: Server, owed: objects.Restart
     """Return the restart that a server owes if it enrolls before a step of a migration begins."""
     timing = step.delay(step.activation.simulate_timing(server, owed, step.document))
     programs = _mark_uncertain(step.programs[server.name])
-    return Restart(server, programs, timing, step.cause, owed, None, step.is_own, new_document=step.document)
+    return Restart(server, programs, timing, step.cause, owed, step.is_own, new_document=step.document)
 
 
 def _changes_roles(programs: Programs) -> bool:

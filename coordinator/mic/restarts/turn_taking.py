@@ -8,7 +8,7 @@ import collections
 import functools
 from collections.abc import Mapping, Sequence
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import expansion, long_stops, references, replica_sets
 from coordinator.mic.restarts import projection
 from tiercast.api import forecast
@@ -96,7 +96,7 @@ class TurnTaking:
     def _takes_turns_with_copies(self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]) -> bool:
         """Predict what `servershell.workers.copy_turns` decides."""
         copies = [one.name for one in replica_sets.copies_on_server(role, replicas)]
-        if len(copies) <= 1 or restart.server.protocol < features.COPY_TURNS.since:
+        if len(copies) <= 1:
             return False
         before, after = (
             _ports_of_separate_copies(self._expanded if one is None else expansion.expand(one), copies)

@@ -2,23 +2,18 @@
 
 A server runs one whole revision. If it was offline during an urgent change, it would start that change only together
 with the later release, in its window. The target therefore names the fix's own revision; see `earlier_revisions`.
-
-Components of 0.6.0 and before cannot read that. Their sites are offered the fix in the fields with which a staged
-rollout offers a revision to its canaries, unless a staged rollout, a prepared revision or a confirmation uses those
-fields.
 """
 
 from collections.abc import Collection, Iterator, Mapping
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.mic.request import context, rollout_history, tracks
-from coordinator.mic.restarts import pending, restart_status
+from coordinator.mic.restarts import pending
 from coordinator.mic.state import records as state_records
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import convergence
-from coordinator.propagation.protocol import effective, objects, restarts
+from coordinator.propagation.protocol import effective, restarts
 from tiercast.api import problems
-from tiercast.common import limits
 
 PROBLEM = problems.URGENT_FIX
 
@@ -79,73 +74,10 @@ def _has_same_document(state: mic_state.State, one: int, other: int) -> bool:
     return one in records and other in records and records[one].digest == records[other].digest
 
 
-def outdated_sites(ctx: context.RequestContext) -> frozenset[names.SiteName]:
-    """Return the sites at which an agent, a relay or another worker process cannot read `Target.earlier_revisions`."""
-    view = ctx.convergence
-    return frozenset(
-        entry.site
-        for server, entry in view.targets.items()
-        if (ack := view.facts[server].ack) is not None
-        and min((ack.max_protocol, *(one.max_protocol for one in ack.workers))) < features.EARLIER_REVISIONS.since
-    )
-
-
-def is_fix_slot_taken(state: mic_state.State) -> bool:
-    """Return whether the target has no room for a fix."""
-    target = state.target
-    return target.unconfirmed is not None or (target.prepared is not None and not offered_fix(target)[0])
-
-
-def offered_fix(target: objects.Target) -> tuple[int, frozenset[names.ServerId]]:
-    """Return the revision of the fix that a target offers, or 0, and the servers that are to run it."""
-    if target.prepared is None or target.early is None or target.prepared.revision > target.active.revision:
-        return 0, frozenset()
-    return target.prepared.revision, frozenset(target.early.servers)
-
-
-def next_offer(ctx: context.RequestContext) -> tuple[int, frozenset[names.ServerId]]:
-    """Return what the target should offer to the `outdated_sites` now. The servers that have begun with a fix finish
-    before the next fix.
-    """
-    state, view = ctx.state, ctx.convergence
-    if is_fix_slot_taken(state):
-        return 0, frozenset()
-    postponed = postponed_servers(ctx, state)
-    outdated = outdated_sites(ctx) if postponed else ()
-    due = {
-        server: _with_staged_release(ctx, server, revision)
-        for server, revision in postponed.items()
-        if revision in state.records
-        and view.targets[server].site in outdated
-        and view.facts[server].links
-        and not view.keeps_newer_revision(server)
-        and not restart_status.frozen_until(ctx, objects.RestartConditions(), view.targets[server].site)
-    }
-    current, offered = offered_fix(state.target)
-    revision = current if current in due.values() else max(due.values(), default=0)
-    # The rest follow when these have started. The servers of a site may wait for each other, so they go together.
-    begun = {view.targets[server].site for server in offered & due.keys()}
-    servers = sorted(
-        (server for server in due if due[server] == revision),
-        key=lambda server: ((site := view.targets[server].site) not in begun, site, server),
-    )
-    return revision, frozenset(servers[: limits.EARLY_SERVERS])
-
-
-def _with_staged_release(ctx: context.RequestContext, server: names.ServerId, fix: int) -> int:
-    is_canary = pending.running_revision(ctx, server) in passed_revisions(ctx.root.state, ctx.applications, fix)
-    return fix + 1 if is_canary else fix
-
-
 def undeliverable_sites(ctx: context.RequestContext, state: mic_state.State) -> Mapping[names.SiteName, int]:
     """Return the sites that cannot get their urgent fix alone, each with the revision of the fix."""
     targets, postponed = ctx.convergence.targets, postponed_servers(ctx, state)
-    blocked = outdated_sites(ctx) if postponed and is_fix_slot_taken(state) else ()
-    return {
-        targets[server].site: revision
-        for server, revision in postponed.items()
-        if targets[server].site in blocked or revision not in state.records
-    }
+    return {targets[server].site: revision for server, revision in postponed.items() if revision not in state.records}
 
 
 def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
@@ -160,12 +92,7 @@ def open_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]
             PROBLEM,
             problems.WARNING,
             f"site {site} still lacks the urgent revision {revision}",
-            (
-                "a later release delays the fix, which the site's older Tiercast cannot start alone until the rollout "
-                "in progress has ended"
-            )
-            if revision in ctx.state.records
-            else "a later release delays the fix, whose own document is no longer stored",
+            "a later release delays the fix, whose own document is no longer stored",
             "tiercast rollout",
             site=site,
         )

@@ -187,7 +187,6 @@ def _resolve_policy(
     warnings = (
         *change_plan.warnings,
         *routing.joint_warnings(ctx, change, change_plan, is_staged=bool(resolved.stages)),
-        *known_versions.rollout_warnings(ctx, resolved, change_plan.difference),
         *(key_schema_warnings.for_stages(ctx.state.document, document.document) if resolved.stages else ()),
         *strategy.warnings(ctx, resolved, document.document, change_plan),
         *(strategy.now_warnings(ctx, resolved, ordinary, document.document, change_plan) if is_hurried else ()),

@@ -9,11 +9,10 @@ import hashlib
 import anyio.to_thread
 import msgspec
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.artifacts import messages
 from coordinator.config import artifact_references, bandwidth, topology
 from coordinator.mic.artifacts import catalogue, releases
-from coordinator.mic.config import known_versions
 from coordinator.mic.request import context
 from coordinator.mic.servers import join
 from coordinator.mic.state import join_tokens, membership
@@ -30,10 +29,6 @@ async def create_token(
     """Create a join token, which with `install` also permits a download. Raises the errors of `join.create`, and
     `NotFoundError` if there is no release to install.
     """
-    if request.replace:
-        coordinators = [one.server for one in topology.master_site_coordinators(ctx.state.expanded)]
-        alternative = "apply a document that places the mic role on another server"
-        known_versions.require_feature_support(ctx, features.REPLACEMENT, coordinators, alternative)
     if not request.install:
         return await join.create(ctx, caller, request)
     name, reference = names.ServerName(request.server), await releases.for_new_servers(ctx, caller)

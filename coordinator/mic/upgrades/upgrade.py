@@ -12,7 +12,7 @@ from coordinator.artifacts import release
 from coordinator.config import applications, model, release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, releases
-from coordinator.mic.config import document_source, known_versions, secret_pins
+from coordinator.mic.config import document_source, secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import submit
 from coordinator.mic.rollout.rules import policy
@@ -143,9 +143,11 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
     """Raise `RefusedError` unless the release can read the system's data, and runs on every managed server."""
     catalogue.from_context(ctx).find(reference.name)
     _, description = await releases.read_release_index(ctx, reference)
-    known_versions.require_feature_support(
-        ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first"
-    )
+    if description.protocol < min(features.RELEASES):
+        raise errors.RefusedError(
+            f"version {description.version} is too old to run beside version {program.VERSION}",
+            hint=f"the oldest version that you can go back to is {features.RELEASES[min(features.RELEASES)]}",
+        )
     obstacles = [one async for one in downgrade.unreadable_data(ctx, description.protocol, description.store_level)]
     if obstacles:
         raise errors.RefusedError(

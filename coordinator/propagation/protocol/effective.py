@@ -24,10 +24,6 @@ import msgspec
 from coordinator import names
 from coordinator.propagation.protocol import objects
 
-SINCE = 2
-"""The first protocol (`AckState.max_protocol`) that supports `Target.early` and `Target.unconfirmed`. Older versions
-always run the active revision.
-"""
 POSITIONS = 1 << 32
 """The exclusive upper limit of the hash values that `position` returns. A staged rollout with this threshold
 (`EarlyServers.below`) selects all servers.

@@ -183,9 +183,9 @@ class Freeze(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """Tells each server to keep its current revision until the conditions of its restart are met. Servers with a
-    protocol version below 4 ignore this setting. Servers with protocol 4 ignore `pending` and the fields after it, and
-    apply `period` and `keep` to every restart.
+    """Tells each server to keep its current revision until the conditions of its restart are met.
+
+    `period`, `keep` and `keep_per` are set only in a stored target of release 0.3.0, and apply to every restart.
     """
 
     period: str
@@ -227,6 +227,11 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
         listed, ranges = frozenset(self.uninstalled), self.uninstalled_ranges
         found = (one for one in servers if one in listed or id_ranges.contains(ranges, one))
         return frozenset(found if listed or ranges else ())
+
+    @property
+    def has_window(self) -> bool:
+        """Whether some restart waits for a maintenance window."""
+        return bool(self.period) if self.pending is None else any(one.conditions.period for one in self.pending)
 
     def is_queued(self, server: names.ServerId) -> bool:
         """Return whether a server waits for replicas which its site relay cannot see."""

@@ -389,7 +389,7 @@ class Relay:
             return True
         version = self.content.version
         if self._expected:
-            early = self._expected.for_server(server, self._site(server), ack)
+            early = self._expected.for_server(server, self._site(server))
             version = version if early is None else early[0]
             if self._expected.has_reverted(ack):
                 return True

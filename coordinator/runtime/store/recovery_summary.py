@@ -116,8 +116,8 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
     unknown = sorted(topology.site_by_server(expanded.document).keys() - {result.server, *result.running})
     revision, target = result.best.version.revision, result.best.content.target
     if changed:
-        window = "" if target is None or target.content.restart_policy is None else target.content.restart_policy.period
-        when = f" in their maintenance window ({window})" if window else ""
+        policy = None if target is None else target.content.restart_policy
+        when = " in their maintenance window" if policy is not None and policy.has_window else ""
         yield f"restart   roles may restart on {wording.listing(changed)}{when}, to switch to revision {revision}"
     waiting = sorted(server for server, one in result.running.items() if one.may_be_waiting and server not in changed)
     if waiting:

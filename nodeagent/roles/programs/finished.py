@@ -11,14 +11,19 @@ from typing import Any
 
 import msgspec
 
-from coordinator import features
 from coordinator.host import safe_files
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 
 _MARK_BYTES = 128
-MARKS_SINCE = 3
-"""The protocol version of the first release that recorded which programs have succeeded."""
+_HASHED_IF_SET = (
+    *("ready.done", "stop.scope", "ready.address", "health.address", "sandbox", "position", "voters"),
+    *("data_directory", "identity", "group_identity", "restart_when", "restart_when.references", "secrets"),
+    *("secrets.*.generate", "artifacts", "keys", "settings", "settings_json", "settings_turns"),
+)
+"""The parameters that a stored digest includes only if they are set. Add every new parameter, and keep the order.
+Otherwise an upgrade of Tiercast runs every finished program again.
+"""
 
 
 def is_done(target: program.Program) -> bool:
@@ -51,17 +56,13 @@ def _marker_path(target: program.Program) -> pathlib.Path:
 def _params_digest(target: program.Program) -> bytes:
     """Return a digest of the parameters that affect a one-off program. The program runs again when the digest
     changes.
-
-    A parameter that a later release introduced is included only if it is set, so that upgrading Tiercast does not
-    run the program again.
     """
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
     del values["stop"]["delay"]  # like the quiet parameters, the delay never restarts a program
-    for path, feature in features.newer_features("parameter", "process", MARKS_SINCE):
-        if not feature.matching:
-            _drop_if_unset(values, path.split("."))
+    for path in _HASHED_IF_SET:
+        _drop_if_unset(values, path.split("."))
     return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest().encode()
 
 

@@ -28,8 +28,6 @@ class EarlierRevisionChoice:
     def __init__(self, available_items: Callable[[expansion.Expanded], Container[str]]) -> None:
         """`available_items` returns the artifacts and secrets for which a switch to a document need not wait."""
         self._available_items = available_items
-        self.has_older_workers = False
-        """Whether a worker process is too old to find an earlier revision in the target, so that none may be chosen."""
         self._reports: Mapping[names.ServerName, rotation.Progress] = {}
         self._depends_on_partners = False
 

@@ -392,7 +392,7 @@ class RevisionTracker:
         newest, current = self._newest_content(own), self.content
         if own is None or newest.target is None or not newest.target.content.earlier_revisions:
             return newest
-        if current.target is None or current.digest == newest.digest or self.is_lost or self.earlier.has_older_workers:
+        if current.target is None or current.digest == newest.digest or self.is_lost:
             return newest
         named = effective.earlier_revisions(newest.target.content, own.site)
         stored = [pointer for pointer in named if pointer.digest in self._verifier.bodies]

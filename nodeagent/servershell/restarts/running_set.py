@@ -30,8 +30,6 @@ class RevisionTrackers:
         self.default = running.RevisionTracker(server, accepted, floor)
         self.documents = self.default.documents
         self.by_name = {applications.DEFAULT: self.default}
-        self.has_older_workers = False
-        """See `EarlierRevisionChoice.has_older_workers`."""
         self.records: Callable[[], Iterable[records.Record]] = tuple
         """See `data_guard.Guard.records`."""
         self.default.data_guard.records = lambda: self.records()  # noqa: PLW0108 the attribute is set later
@@ -127,8 +125,6 @@ class RevisionTrackers:
         """
         self._sync_trackers_with_target(own)
         before = {one: one.content.version for one in self.by_name.values()}
-        for one in before:
-            one.earlier.has_older_workers = self.has_older_workers
         followers = self._following_applications(own)
         due = {
             name: wanted

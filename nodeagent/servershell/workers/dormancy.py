@@ -12,8 +12,6 @@ import msgspec
 from coordinator import names
 from coordinator.propagation.protocol import messages
 
-SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
-
 
 def is_healthy(ack: messages.AckState | None) -> bool:
     """Return whether a worker process reports that all of its roles are ready and have no warning."""

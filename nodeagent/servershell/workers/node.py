@@ -5,9 +5,9 @@ The wanted state and the running state are stored separately. An acknowledgement
 sent it exits.
 """
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import applications, long_stops, references, topology
-from coordinator.propagation.protocol import effective, messages
+from coordinator.propagation.protocol import messages
 from nodeagent.servershell.workers import dormancy, replacement
 from nodeagent.supervision import machine
 from tiercast.common import limits
@@ -100,7 +100,7 @@ class Node:
     @property
     def keeps_params_on_stop(self) -> bool:
         """See `Replacement.keeps_parameters`."""
-        return self.max_protocol >= dormancy.SINCE and self.replacement.keeps_parameters(self.planned)
+        return self.replacement.keeps_parameters(self.planned)
 
     @property
     def runs_only_jobs(self) -> bool:
@@ -108,9 +108,7 @@ class Node:
 
     @property
     def can_exit_between_runs(self) -> bool:
-        return (
-            self.runs_only_jobs and self.process.state is machine.State.RUNNING and self.max_protocol >= dormancy.SINCE
-        )
+        return self.runs_only_jobs and self.process.state is machine.State.RUNNING
 
     @property
     def deadline(self) -> float | None:
@@ -182,13 +180,13 @@ class Node:
     def update_ack(self, ack: messages.AckState | None) -> None:
         """Store the worker process's latest acknowledgement.
 
-        If the process runs an older release that does not support its roles' parameters or references, discard the
+        If the process runs an older release that does not support its roles' parameters, discard the
         acknowledgement and mark the process for replacement.
         """
         is_unsupported = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
         )
-        self.outdated = self.adopted and (is_unsupported or self._cannot_resolve_references(ack))
+        self.outdated = self.adopted and is_unsupported
         self.ack = None if self.outdated else ack
         if ack is not None and ack.level is messages.Level.READY:
             self.is_recovering = False
@@ -201,23 +199,6 @@ class Node:
             self.on_configured()
             self._has_new_roles |= self.planned is not None
         self.planned, self.last_planned = planned, planned or self.last_planned
-        if self.adopted and self._cannot_resolve_references(self.ack):
-            self.outdated = True
-
-    def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
-        """Return whether the worker process is too old for its roles. That is the case if a role refers to another
-        role, and `ack` shows that the process's release cannot resolve references.
-        """
-        if ack is None or ack.max_protocol >= features.REFERENCES.since or self.planned is None:
-            return False
-        return any(role.references for role in self.planned.roles)
-
-    @property
-    def is_legacy(self) -> bool:
-        """Whether the worker process runs an older release that supports only the active revision. Such a process
-        cannot run another revision, for example that of a staged rollout.
-        """
-        return self.ack is not None and self.ack.max_protocol < effective.SINCE
 
     @property
     def roles(self) -> tuple[names.RoleName, ...]:

@@ -43,10 +43,6 @@ class WorkerSet:
         self.trust = b""
         """The signed list of trusted keys that each new worker process receives."""
         self.refresh = node_refresh.RollingRestart()
-        self.chooses = False
-        """Whether the server runs a revision other than the active one, for example in a staged rollout. Worker
-        processes of an older release do not support that, and are restarted.
-        """
         self.waits = False
         """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
         existing processes keep running.
@@ -287,7 +283,7 @@ class WorkerSet:
                     name, self.nodes[name].process.handle(machine.ParamsChanged(), now)
                 )
             item = self.nodes[name]
-            if name in wanted and (item.outdated or item.cannot_read_new_document or (self.chooses and item.is_legacy)):
+            if name in wanted and (item.outdated or item.cannot_read_new_document):
                 outputs += self._replace(name, now)
         if not actions.settled:
             return ReconcileResult(tuple(outputs), settled=False, proceeding=proceeding)

@@ -229,7 +229,7 @@ def archives(tmp_path_factory):
     if not release_builds.has_wheels():
         pytest.skip("needs `python -m tests.support.release_builds`")
     builder = release_builds.Builder(tmp_path_factory.mktemp("release"))
-    return release_builds.released(releases.V0_11), builder.build(program.VERSION)
+    return release_builds.released(releases.PREVIOUS), builder.build(program.VERSION)
 
 
 def _form_from_archive(machines, archive):
@@ -257,7 +257,7 @@ def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
             (checked,) = machines.type_block("check-downgrade")
             assert "tiercast upgrade rollback" in checked.out + checked.stderr
             machines.type_block("tiercast upgrade rollback")
-            assert _versions(machines) == {releases.V0_11.version}
+            assert _versions(machines) == {releases.PREVIOUS.version}
         print(f"the longest pause was {client.pause_s:.1f} s")
 
 
@@ -274,4 +274,4 @@ def test_a_cluster_that_was_never_upgraded_is_downgraded_by_hand(archives):
                 machines.install(name, old)
                 machines.start(name)
                 machines.wait_for("converged: 3/3", "status")
-        assert _versions(machines) == {releases.V0_11.version}
+        assert _versions(machines) == {releases.PREVIOUS.version}

@@ -81,8 +81,6 @@ def test_a_server_with_a_name_starts_at_a_new_address_without_a_revision(network
     c1.start()
     put(other, "before")
     assert "its machine does not have" in edit(other, set_addresses(c1=name_of("other"))).stderr
-    downgrade = other.tiercast("check-downgrade", "0.8.0", check=False)
-    assert (downgrade.returncode, "uses a DNS name" in downgrade.stdout + downgrade.stderr) == (4, True)
     c1.stop()
     c1.plug_in(21)
     network.publish()

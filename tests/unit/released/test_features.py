@@ -1,4 +1,4 @@
-"""Every document key and role parameter that a release lacks has a row in `coordinator.features`."""
+"""Every document key and role parameter that the previous release lacks has a row in `coordinator.features`."""
 
 import re
 import typing
@@ -19,46 +19,40 @@ PARAMETERS = {
 }
 
 
-def protocol_of(release):
-    return max(protocol for protocol, version in features.RELEASES.items() if version == release.version)
-
-
 def paths(lines):
     """The dotted path of each parameter, with `*` for the keys of a map."""
     found = (re.sub(r"<.*?>|\[\]", "", line.partition(": ")[0]).replace("{}", ".*") for line in lines)
     return {path[1:] for path in found if re.fullmatch(r"[.\w*]*\w", path) and path.startswith(".")}
 
 
-def test_a_downgrade_to_every_release_can_be_checked():
-    assert typing.get_args(compatibility.Release) == tuple(release.version for release in releases.ALL)
+def test_a_downgrade_to_the_previous_release_can_be_checked():
+    assert typing.get_args(compatibility.Release) == (releases.PREVIOUS.version,)
 
 
 def test_the_newest_protocol_belongs_to_this_version():
     assert max(features.RELEASES.items()) == (messages.PROTOCOL, program.VERSION)
 
 
-@pytest.mark.parametrize("release", releases.ALL, ids=str)
-def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release):
-    known = release.read("surface")["document"]["$defs"]
+def test_every_key_of_the_document_that_the_previous_release_lacks_is_in_the_table():
+    known = releases.PREVIOUS.read("surface")["document"]["$defs"]
     missing = [
         f"{part.__name__}.{field}"
         for part in model.Struct.__subclasses__()
         for field in part.__struct_fields__
         if not part.__name__.startswith("_")
-        # Receivers are stored in a label (see `features.NOTIFICATIONS`), and grants exist only in the source.
+        # Receivers are stored in a label, and grants exist only in the source.
         and part.__module__ not in {receivers.__name__, grants.__name__}
         and field not in known.get(part.__name__, {}).get("properties", ())
-        and field not in dict(features.newer_features("key", part.__name__, protocol_of(release)))
+        and field not in dict(features.newer_features("key", part.__name__, min(features.RELEASES)))
     ]
     assert not missing, HOW_TO_ADD
 
 
 @pytest.mark.parametrize("role_type", PARAMETERS)
-@pytest.mark.parametrize("release", releases.ALL, ids=str)
-def test_every_parameter_that_a_release_lacks_is_in_the_table(release, role_type):
-    rows = features.newer_features("parameter", role_type, protocol_of(release))
+def test_every_parameter_that_the_previous_release_lacks_is_in_the_table(role_type):
+    rows = features.newer_features("parameter", role_type, min(features.RELEASES))
     listed = [path for path, feature in rows if not feature.matching]
-    frozen = formats.released(release)["types"].get(PARAMETERS[role_type].name)
+    frozen = formats.released(releases.PREVIOUS)["types"].get(PARAMETERS[role_type].name)
     if frozen is None:
         assert "command" in listed, HOW_TO_ADD
         return

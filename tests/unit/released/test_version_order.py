@@ -11,7 +11,7 @@ from tiercast.api import base
 
 def test_the_releases_sort_in_the_order_of_their_protocols():
     versions = [*(one.version for one in releases.ALL), program.VERSION]
-    assert versions == list(dict.fromkeys(features.RELEASES.values()))
+    assert versions[-2:] == list(features.RELEASES.values())
     versions = ["", *versions, f"{program.VERSION}+2", f"{program.VERSION}+10", "1.0.0"]
     as_text = sorted(versions)
     assert sorted(as_text, key=program.sort_key) == versions

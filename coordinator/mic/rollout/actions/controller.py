@@ -8,7 +8,7 @@ from coordinator.mic.config import prepare_status, returning, reverts, revision_
 from coordinator.mic.members import prepare
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context, rollout_history, tracks
-from coordinator.mic.restarts import earlier_revisions, pending, urgent_fixes
+from coordinator.mic.restarts import earlier_revisions, pending
 from coordinator.mic.rollout.actions import canary_replacement, engine, recovered_pause, transaction
 from coordinator.mic.rollout.planning import (
     guards,
@@ -126,7 +126,7 @@ async def _reconcile_track(ctx: context.RequestContext) -> float | None:
     is_owed = False
     if ctx.track or not ctx.applications:  # the pending changes of a joint release belong to its applications
         is_owed = await _update_restart_delays(ctx)
-        is_owed |= await _update_urgent_fix_offer(ctx)
+        await _end_stored_fix_offer(ctx)
     await _reconcile_owed_releases(ctx)
     if ctx.state.latest_rollout.in_progress is None:
         return TURNS_POLL_S if is_owed or ctx.state.latest_rollout.owed else None
@@ -151,19 +151,21 @@ async def _update_restart_delays(ctx: context.RequestContext) -> bool:
     return True
 
 
-async def _update_urgent_fix_offer(ctx: context.RequestContext) -> bool:
-    """Update the urgent fix that the target offers to older agents, and return whether there is one."""
-    target = ctx.state.content.target
-    if target is None or not ctx.settled or not (pending.has_pending_restarts(ctx) or target.content.early):
-        return False
-    async with ctx.write_lock:
-        if not ctx.applications and tracks.application_names(ctx.state):
-            return True  # the first revision with applications has just been activated
-        txn, wanted = transaction.Transaction(ctx, None), urgent_fixes.next_offer(ctx)
-        if wanted != urgent_fixes.offered_fix(txn.target):
-            await txn.offer_urgent_fix(*wanted)
-            await txn.commit()
-    return bool(wanted[0])
+async def _end_stored_fix_offer(ctx: context.RequestContext) -> None:
+    """A target that a release up to 0.12.0 has stored may keep some servers on an urgent fix, as if they were the
+    canaries of a revision before the active one. `Target.earlier_revisions` takes the place of that offer.
+    """
+
+    def has_offer() -> bool:
+        target = ctx.state.content.target and ctx.state.target
+        return bool(target and target.early and target.prepared and target.prepared.revision <= target.active.revision)
+
+    if ctx.settled and has_offer():
+        async with ctx.write_lock:
+            if has_offer() and (ctx.applications or not tracks.application_names(ctx.state)):
+                txn = transaction.Transaction(ctx, None)
+                txn.sign_new_target(prepared=None, early=None)
+                await txn.commit()
 
 
 async def _reconcile_owed_releases(ctx: context.RequestContext) -> None:

@@ -239,13 +239,11 @@ def _record_keep_in_history(txn: transaction.Transaction, policy: rollout_record
 
 def change_of(record: Record, revision: transaction.NewRevision) -> conditions.Change:
     """Return the revision of a rollout, with what decides the conditions of its restarts."""
-    together = bool(record.policy.window) and record.restarts_together
     return conditions.Change(
         record.version.revision,
         revision.document.document,
         revision.difference,
         record.policy,
-        together,
         record.ignores_window,
         record.steps[-1].is_gradual,
         record.last_replicas,

@@ -251,14 +251,6 @@ class Transaction:
         self.detail = f"revision {record.revision} prepared{self._trace_id}: {record.message}".removesuffix(": ")
         return summary
 
-    async def offer_urgent_fix(self, revision: int, servers: Collection[names.ServerId]) -> None:
-        """Offer an urgent fix to servers of 0.6.0 and before; see `urgent_fixes`. With the revision 0, end
-        the offer.
-        """
-        pointer = await self._serve_revision(revision) if revision else None
-        early = pointer and objects.EarlyServers(servers=tuple(sorted(servers)))
-        self.sign_new_target(prepared=pointer, early=early)
-
     async def _serve_revision(self, revision: int) -> objects.RevisionPointer | None:
         """Let servers download an earlier revision. Return None if its document is not stored."""
         if (body := await self.ctx.body(revision)) is None:

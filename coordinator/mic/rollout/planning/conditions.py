@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import (
     core_params,
     expansion,
@@ -16,7 +16,6 @@ from coordinator.config import (
     replica_sets,
 )
 from coordinator.config.changes import application_changes, diff
-from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending, rotations
@@ -36,8 +35,6 @@ class Change(msgspec.Struct, frozen=True):
     document: model.Document
     difference: diff.Difference
     policy: Policy
-    together: bool = False
-    """Whether the change waits for a window and cannot be staged."""
     is_opened: bool = False
     """Whether an operator has overridden the window of the rollout."""
     is_gradual: bool = False
@@ -183,11 +180,7 @@ def with_changes(state: mic_state.State, changes: Iterable[pending.PendingChange
     listed = pending.encode_changes(changes, state.document)
     if not listed:
         return None
-    restart_policy = msgspec.structs.replace(restart_policy or objects.RestartPolicy(""), pending=listed)
-    has_window = any(change.conditions.period for change in listed)
-    if has_window or not restart_policy.period:
-        return restart_policy
-    return msgspec.structs.replace(restart_policy, period="", keep=0)
+    return msgspec.structs.replace(restart_policy or objects.RestartPolicy(""), pending=listed)
 
 
 def _pending_entries(
@@ -387,9 +380,7 @@ def _restarting_in_turn(
             view.targets[one].site for one in servers if not view.facts[one].links or view.keeps_newer_revision(one)
         }
         unstaged = (view.targets[one] for one in servers if one not in change.staged)
-        joined = {entry.name: entry.site for entry in unstaged if not entry.leaving}
-        too_old = set(known_versions.servers_lacking(ctx, features.STAGES, joined))
-        sites |= {site for name, site in joined.items() if name not in too_old}
+        sites |= {entry.site for entry in unstaged if not entry.leaving}
         sites |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.targets[server].site in sites)
 
@@ -428,43 +419,17 @@ def _build_restart_policy(
     if not listed and not change.policy.window:
         return None
     is_new = all(owed.change.revision != change.revision for owed in pending.changes_of(ctx, state))
-    period, keep, keep_per = _legacy_window_and_keep(ctx, before, change, changes)
     is_urgent = change.policy.kind == restarts.URGENT  # the rollout in progress may continue
     promoted = windows.promoted_servers(ctx) if is_new else before.promoted
     exempt = before.exempt if is_urgent or not is_new else ()
     hold = before.hold if change.policy.window or is_urgent else objects.HeldServers()
     return msgspec.structs.replace(
         before,
-        period=period,
-        keep=keep,
-        keep_per=keep_per,
+        period="",
+        keep=0,
+        keep_per="",
         hold=hold,
         promoted=promoted,
         exempt=exempt,
         pending=listed,
     )
-
-
-def _legacy_window_and_keep(
-    ctx: context.RequestContext,
-    before: objects.RestartPolicy,
-    change: Change,
-    changes: Sequence[pending.PendingChange],
-) -> tuple[str, int, str]:
-    """Return the one window and `keep` that agents of release 0.3.0 apply to every restart. An earlier window stays in
-    force unless one of those agents must start this change immediately.
-    """
-    policy = change.policy
-    window = maintenance_windows.of_document(change.document) if policy.from_document else policy.window
-    if window and maintenance_windows.Window.parse(window).is_daily:
-        return "" if change.is_opened else window, 0 if change.together else policy.keep, policy.keep_per
-    if not before.period or not any(owed.change.conditions.period for owed in changes):
-        return "", 0, ""
-    affected = () if restart_kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
-    view = ctx.convergence
-    connected = [
-        entry.name for server, entry in view.targets.items() if entry.name in affected and view.facts[server].links
-    ]
-    if known_versions.servers_lacking(ctx, features.PENDING_RESTARTS, connected):
-        return "", 0, ""
-    return before.period, before.keep, before.keep_per

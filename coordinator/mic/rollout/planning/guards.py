@@ -15,7 +15,7 @@ from coordinator.config.changes import application_changes, diff, removal_guard,
 from coordinator.config.migration import rendering
 from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import known_versions, renames
+from coordinator.mic.config import renames
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
@@ -385,10 +385,6 @@ def _check_coordinator_address(ctx: context.RequestContext, proposal: request.Pr
         )
 
 
-def _check_server_versions(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    known_versions.check_rollout(ctx, proposal.policy, proposal.plan.difference)
-
-
 def _check_published_key_quota(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject a change to the key prefixes that are published to a site if the site would then exceed its quota of
     keys.
@@ -422,6 +418,5 @@ GUARDS: tuple[Guard, ...] = (
     Guard(windows.check_system_wide),
     Guard(windows.check_urgent),
     Guard(_check_coordinator_address, in_plan="address"),
-    Guard(_check_server_versions),
     Guard(_check_published_key_quota),
 )

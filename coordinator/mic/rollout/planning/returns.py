@@ -14,7 +14,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion
 from coordinator.mic.request import context, rollout_history, tracks
-from coordinator.mic.restarts import pending, urgent_fixes
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import application_calls, restart_queue
 from coordinator.mic.rollout.tracks import scopes
 from coordinator.mic.state import state as mic_state
@@ -117,7 +117,7 @@ def _waiting_for_windows(
     ctx: context.RequestContext,
 ) -> dict[int, dict[names.ServerName, objects.RestartConditions]]:
     """Return the conditions of the servers that wait to start the active revision, by the revision that they run."""
-    state, outdated = ctx.state, urgent_fixes.outdated_sites(ctx)
+    state = ctx.state
     listed = pending.by_server(state.target, state.document)
     result: dict[int, dict[names.ServerName, objects.RestartConditions]] = {}
     for server, entry in ctx.convergence.targets.items():
@@ -127,7 +127,7 @@ def _waiting_for_windows(
         if fix := restarts.postponed_fix(changes, is_halted=False):  # the server must not lose its fix
             runs, changes = fix, [one for one in changes if one.revision > fix]
         owed = restarts.combine_conditions(one.conditions for one in changes)
-        if owed is not None and owed.period and runs in state.records and entry.site not in outdated:
+        if owed is not None and owed.period and runs in state.records:
             result.setdefault(runs, {})[entry.name] = owed
     return result
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import (
     artifact_references,
     core_params,
@@ -16,7 +16,7 @@ from coordinator.config import (
 )
 from coordinator.config.changes import diff, transition
 from coordinator.config.migration import steps as migration_steps
-from coordinator.mic.config import document_source, known_versions
+from coordinator.mic.config import document_source
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.restarts import rotations
@@ -306,8 +306,7 @@ def affected_servers(
     difference: diff.Difference,
     policy: rollout_record.Policy | None = None,
 ) -> list[cohorts.AffectedServer]:
-    """Return the enrolled servers that the change affects, for assignment to stages. Servers that run release 0.1.0
-    are left out, because they cannot run a revision before it is active.
+    """Return the enrolled servers that the change affects, for assignment to stages.
 
     Unless the `policy` waits for the document's windows, the servers that must follow a waiting rotation count too.
     """
@@ -316,7 +315,6 @@ def affected_servers(
         bound |= rotations.servers_pulled_into_rotation(ctx, changed, replaces_staged=bool(policy.stages))
     changed |= bound
     bound |= _servers_sharing_call(ctx, document, difference)
-    changed -= set(known_versions.servers_lacking(ctx, features.STAGES, changed))
     convergence = ctx.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
     active = _active_instance_servers(ctx, difference)

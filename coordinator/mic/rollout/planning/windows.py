@@ -7,7 +7,7 @@ the servers that must not restart yet.
 
 from collections.abc import Iterable, Iterator
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import (
     applications,
     core_params,
@@ -20,7 +20,6 @@ from coordinator.config import (
 )
 from coordinator.config.changes import application_changes, diff
 from coordinator.host import logs
-from coordinator.mic.config import known_versions
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status, server_lists
 from coordinator.mic.rollout.rules import policy
@@ -220,7 +219,6 @@ def call_warnings(
     moving = {one.role for one in difference.roles if rules.window and one.action is diff.RoleAction.MOVE}
     paired = {one.name for one in ctx.state.expanded.seconds}
     causes: dict[str, set[str]] = {}
-    bound: list[tuple[str, set[names.ServerName]]] = []
     for caller, callee in changed_calls(ctx.state.expanded, document, difference):
         roles, servers = {caller.name, callee.name}, {one.server for one in (caller, callee) if one.server}
         call = f"{caller.name} calls {callee.name}"
@@ -228,16 +226,6 @@ def call_warnings(
             causes.setdefault("a role does not follow one that moves or runs at another site", set()).add(call)
         elif roles & paired:
             causes.setdefault("a role does not follow the second instance of `standby_on`", set()).add(call)
-        elif rules.window:  # following only ends the wait for a window
-            bound.append((call, servers))
-    involved = {server for _, servers in bound for server in servers}
-    if older := set(known_versions.servers_lacking(ctx, features.FOLLOWED_CALLS, involved) if bound else ()):
-        version = features.release(features.FOLLOWED_CALLS.since)
-        cause = (
-            f"an agent older than {version} does not follow the other side, and runs on "
-            f"{wording.listing(sorted(older))}"
-        )
-        causes[cause] = {call for call, servers in bound if servers & older}
     for cause, calls in causes.items():
         yield (
             "two applications may switch to a new address or port at different times "

@@ -13,7 +13,7 @@ from coordinator import names
 from coordinator.config import expansion, maintenance_windows, model, rollout_settings, topology
 from coordinator.config.changes import application_changes, diff
 from coordinator.mic.artifacts import usage
-from coordinator.mic.config import document_source, kept_source, known_versions, plan
+from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, health, release_names, rollout_history, tracks
 from coordinator.mic.restarts import handovers, pending, projection, turn_taking, urgent_fixes
 from coordinator.mic.rollout.actions import engine, transaction
@@ -92,7 +92,7 @@ async def _forecast(
     record = after.latest_rollout.staged
     revision = after.version.revision if record is None else record.version.revision
     found, groups, left_out = list[projection.Restart](), list[forecast.Restarts](), 0
-    revisions = projection.Revisions(ctx.catalogue, known_versions.outdated_servers(ctx))
+    revisions = projection.Revisions(ctx.catalogue)
     turns = turn_taking.TurnTaking(
         ctx.state.expanded,
         "" if record is None else record.policy.keep_per,
@@ -208,7 +208,6 @@ def _servers(ctx: context.RequestContext, idle: Mapping[names.ServerId, int]) ->
                 since if since in ctx.state.records else _probable_revision(ctx, server),
                 idle.get(server, since),
                 view.is_waiting_for_window(server),
-                messages.PROTOCOL if facts.ack is None else facts.ack.max_protocol,
                 () if report is None else tuple(one.role for one in report.roles if one.serves),
                 health.has_ever_connected(ctx, server),
                 facts.ack is not None and bool(facts.ack.digest) and facts.ack.digest not in stored,
@@ -268,7 +267,6 @@ def _unenrolled_server(name: names.ServerName, site: names.SiteName, revision: i
         revision,
         revision,
         False,
-        messages.PROTOCOL,
         is_installed=False,
     )
 

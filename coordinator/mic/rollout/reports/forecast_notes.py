@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import features, names
+from coordinator import names
 from coordinator.config import expansion, model, replica_sets, topology
 from coordinator.mic.request import context
-from coordinator.mic.restarts import projection, rotations, turn_taking, urgent_fixes
+from coordinator.mic.restarts import projection, rotations, turn_taking
 from coordinator.mic.rollout.planning import lost_canaries, replicas, strategy
 from coordinator.mic.rollout.tracks import request
 from coordinator.mic.state import rollout_record
@@ -17,7 +17,7 @@ from coordinator.propagation.protocol import objects, restarts
 from tiercast.api import forecast
 from tiercast.common import durations, wording
 
-LAST_REPLICA, KEEP, BUSY, OLDER_AGENT = "last_replica", "keep", "busy", "older_agent"
+LAST_REPLICA, KEEP, BUSY = "last_replica", "keep", "busy"
 STAGES, ROLLOUT, REVERT, SECRET = "stages", "rollout", "revert", "secret"
 
 
@@ -40,20 +40,12 @@ def for_restarts(
         yield from (forecast.Note(STAGES, message) for message in omitted)
         if proposal.amendment is not None:
             yield from _emptied_stage_notes(proposal.running, after.latest_rollout.staged, "the release")
-    yield from _older_agent_notes(moved)
     yield from _postponing_program_notes(ctx, moved)
     if proposal is not None and not proposal.is_unchanged:
         yield from (forecast.Note(ROLLOUT, message) for message in _rollout_notes(after, proposal))
     if (record := after.latest_rollout.in_progress) is not None:
         passing = proposal if proposal is not None and proposal.passes and not proposal.is_unchanged else None
         yield from (forecast.Note(REVERT, message) for message in _auto_revert_notes(record, passing))
-        if record.awaits_confirmation and proposal is not None and not proposal.is_unchanged:
-            message = (
-                f"a revert starts revision {record.base.revision} at once on the servers that have been waiting for it"
-            )
-            outdated = urgent_fixes.outdated_sites(ctx)  # see `planning.returns` for all other sites
-            waiting = (one for one in moved if one.earlier_window and one.is_changed)
-            yield from _note(REVERT, message, (one for one in waiting if one.server.site in outdated))
 
 
 def for_stop_delays(found: Sequence[projection.Restart], turns: turn_taking.TurnTaking) -> Iterator[forecast.Note]:
@@ -125,21 +117,6 @@ def _secret_rotation_notes(ctx: context.RequestContext, found: Sequence[projecti
         SECRET,
         "the change starts a waiting rotation of a secret, so the other servers that use the secret restart too",
         (one for one in found if one.server.name in bound and not one.is_changed),
-    )
-
-
-def _older_agent_notes(found: Sequence[projection.Restart]) -> Iterator[forecast.Note]:
-    ignoring = [one for one in found if one.ignored is not None and one.stopped]
-    needed = features.release(features.PENDING_RESTARTS.since)
-    yield from _note(
-        OLDER_AGENT,
-        f"these servers cannot take turns for this change, because their agents are older than {needed}",
-        (one for one in ignoring if one.ignored and one.ignored.keep and not one.timing.keep),
-    )
-    yield from _note(
-        OLDER_AGENT,
-        f"these servers cannot wait for their window or freeze, because their agents are older than {needed}",
-        (one for one in ignoring if one.ignored and one.ignored.period and not one.timing.window),
     )
 
 

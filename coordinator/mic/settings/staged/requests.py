@@ -6,14 +6,12 @@ from typing import Final
 import anyio.to_thread
 import msgspec
 
-from coordinator import features
 from coordinator.config import rollout_settings, upward_keys
-from coordinator.config.rules import versions
 from coordinator.mic.keyspace import key_access
 from coordinator.mic.keyspace.sites import sections
 from coordinator.mic.keyspace.stages import inverse, record
 from coordinator.mic.kv import guarded, operations, site_changes
-from coordinator.mic.request import context, installed_versions
+from coordinator.mic.request import context
 from coordinator.mic.settings.staged import planning, steps, surveys
 from tiercast import errors
 from tiercast.api import base, staged_changes
@@ -111,13 +109,6 @@ def _check_request(ctx: context.RequestContext, request: staged_changes.NewChang
         raise errors.RefusedError(
             f"{shown} is not published, so no site can get a change before the others",
             hint=f"nothing was written; use --auto-revert, or run `tiercast kv configure {shown} --publish`",
-        )
-    feature, known = features.STAGED_SETTINGS, installed_versions.outdated_servers(ctx)
-    if old := versions.outdated_servers(feature, (), ctx.state.expanded, known):
-        raise errors.RefusedError(
-            f"{feature.name} needs version {features.release(feature.since)}, but an older coordinator runs on "
-            f"{versions.format_servers(old, known)}",
-            hint=versions.upgrade_advice(old, known),
         )
 
 

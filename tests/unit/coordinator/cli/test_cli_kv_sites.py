@@ -8,15 +8,13 @@ import types
 import msgspec
 import pytest
 
-from coordinator.config.rules import versions
 from coordinator.mic.keyspace.sites import validation
 from coordinator.mic.problems import of_settings, of_site_values
-from coordinator.mic.request import installed_versions
 from coordinator.mic.settings import server_readers
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands
 from tests.support import conditions, mic_world, owned_world, site_world
-from tiercast.api import base, compatibility, kv, readers, site_values
+from tiercast.api import base, kv, readers, site_values
 from tiercast.common import limits
 from tiercast.connection.portable import runtimes
 from tiercast.settings import sources
@@ -391,20 +389,6 @@ async def test_the_values_survive_a_restore_that_renumbers_all_keys(world):
     await world.write_directly(commands.delete_prefix(b"/kv"))
     await world.write_directly(*(commands.Put(one.key, one.value) for one in items))
     assert {site: await world.at(site) for site in COUNTRIES} == before
-
-
-async def test_sections_need_new_coordinators_and_block_a_downgrade(world, monkeypatch):
-    async def obstacles():
-        answer = await world.call(V.DOWNGRADE, compatibility.CheckDowngrade(release="0.10.0"))
-        return [one for one in answer["obstacles"] if "till/" in one["message"]]
-
-    assert len(await obstacles()) == 1
-    old = {"c1": versions.InstalledVersions(11)}
-    monkeypatch.setattr(installed_versions, "outdated_servers", lambda _ctx, among=old: old if "c1" in among else {})
-    done = await world.kv_apply(BASE, SECTIONS.replace("20", "21"))
-    assert (done.exit != 0, "c1 (0.10.0)" in done.stderr, len(problems(world))) == (True, True, 1)
-    assert (await world.kv_apply("tax: 1\n", "{}\n")).exit == 0
-    assert await obstacles() == problems(world) == []
 
 
 @pytest.mark.parametrize("limit", ["KV_SECTIONS_BYTES", "KV_SITE_TABLE_BYTES", "KV_SITE_VALUES"])

@@ -10,7 +10,7 @@ from coordinator.config import initial_document, model, reading, validation
 from coordinator.config.changes import diff, rendering, transition
 from coordinator.config.compiler import running
 from coordinator.config.rules import change_rules, versions
-from tests.support import builders
+from tests.support import builders, feature_rows
 from tests.support.document_changes import (
     C1,
     C2,
@@ -354,22 +354,26 @@ def test_every_document_of_these_stories_is_valid() -> None:
 # --- D13: what older programs can read ------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("example_features")
 def test_a_parameter_that_a_linked_program_cannot_read_is_refused_where_its_role_runs() -> None:
     def checked(plain: Any) -> None:
         plain["roles"]["p1"] = {"type": "process", "params": {"command": ["a"], "check": ["a", "-t"]}}
         plain["structure"]["north"]["n1"].append("p1")
 
-    (refusal,) = plan(checked, older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)}).refusals
+    (refusal,) = plan(
+        checked,
+        older={N1: versions.InstalledVersions(feature_rows.OLD), N2: versions.InstalledVersions(feature_rows.OLD)},
+    ).refusals
     assert refusal.rule == "D13"
     assert (
         "the parameter check of roles of type process cannot be read by the older version of Tiercast on n1"
         in refusal.message
     )
-    assert plan(checked, older={N2: versions.InstalledVersions(1)}).refusals == ()
-    assert plan(checked, older={N1: versions.InstalledVersions(2)}).refusals == ()
+    assert plan(checked, older={N2: versions.InstalledVersions(feature_rows.OLD)}).refusals == ()
+    assert plan(checked, older={N1: versions.InstalledVersions(feature_rows.NEW)}).refusals == ()
 
 
-def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_plan_says_where_a_removed_role_keeps_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
     keeping = msgspec.structs.replace(builders.CATALOGUE["process"], keeps_data=True)
     monkeypatch.setattr(builders, "CATALOGUE", {**builders.CATALOGUE, "process": keeping})
 
@@ -377,9 +381,6 @@ def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.Mon
         del plain["roles"]["web1"]
         plain["structure"]["north"]["n1"].remove("web1")
 
-    kept, lost = plan(without), plan(without, older={N1: versions.InstalledVersions(1)})
+    kept = plan(without)
     assert [one.keeps for one in kept.difference.roles if one.role == "web1"] == ["state/web1/"]
-    assert [one.keeps for one in lost.difference.roles if one.role == "web1"] == [""]
-    assert [one.rule for one in kept.warnings] == []
-    (warning,) = lost.warnings
-    assert warning.message.startswith("n1 runs an older version, which deletes the data of web1;")
+    assert kept.warnings == ()

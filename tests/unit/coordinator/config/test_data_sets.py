@@ -10,7 +10,6 @@ from coordinator.config import expansion, identities, model, reading, standby
 from coordinator.config.changes import data_sets, excerpt, rendering, transition
 from coordinator.config.compiler import running
 from coordinator.config.migration import kinds, steps
-from coordinator.config.rules import versions
 from coordinator.propagation.failover import naming
 from tests.support import source_documents
 from tests.support.standby_documents import GROUP
@@ -32,7 +31,7 @@ def role(name="sales", server="b", **params):
     return {"site_templates": {"branch": {"roles": roles, "structure": structure}}}
 
 
-def after(active, *changes, older=()):
+def after(active, *changes):
     """Compile a document for the running system, and give it the identities that the coordinator would."""
     text = json.dumps(source_documents.data(*changes)).encode()
     system = running.RunningSystem(model.canonical(active)) if active else running.NONE
@@ -40,14 +39,13 @@ def after(active, *changes, older=()):
     assert result.valid, result.findings
     if active is None:
         return result.document
-    return identities.carry_over_identities(expansion.expand(active), expansion.expand(result.document), older)
+    return identities.carry_over_identities(expansion.expand(active), expansion.expand(result.document))
 
 
-def plan(active, target, *held, instances=None, older=()):
+def plan(active, target, *held, instances=None):
     live = [transition.DocumentInUse(None, active, instances=instances or {})]
     live += [transition.DocumentInUse(None, one, frozenset({"b001-a", "b001-b"})) for one in held]
-    installed = {server: versions.InstalledVersions(5) for server in older}
-    return transition.plan(live, target, source_documents.CATALOGUE, older=installed)
+    return transition.plan(live, target, source_documents.CATALOGUE)
 
 
 def rules(*arguments, **options):
@@ -173,13 +171,6 @@ def test_an_identity_that_a_site_template_repeats_is_rejected_with_the_placehold
     assert not rules(active, after(active, SHOP_ALONE, role(identity="{role}")))
 
 
-def test_an_older_server_keeps_a_stateful_role_from_being_renamed_and_gets_no_identity_for_other_roles():
-    active = after(None)
-    target = after(active, site("b001", "harbour"), older={"b001-b"})
-    assert identity(target, "harbour-shop2") == "harbour-shop2"
-    assert "D15" in rules(active, target, older={"b001-b"})
-
-
 @pytest.mark.parametrize(
     "change", ["templates: {pg: {group: null}}", "templates: {pg: {params: {standby: null, synced: null}}}"]
 )
@@ -204,16 +195,6 @@ def test_an_instance_is_not_removed_while_a_branch_has_yet_to_start_its_standby(
     (refusal,) = plan(group, second, alone).refusals
     assert (refusal.rule, refusal.held_by) == ("D15", ("b001-a", "b001-b"))
     assert rules(second, alone) == ["D15"]
-
-
-@pytest.mark.parametrize(
-    ("active_on", "older", "expected"), [("a", (), []), ("a", ["b001-b"], ["D15"]), ("b", ["b001-b"], [])]
-)
-def test_the_undoing_of_a_standby_needs_servers_that_hand_over_unless_the_remaining_instance_is_active(
-    active_on, older, expected
-):
-    instances = {(f"b001-{active_on}", {"a": "b001-pg2", "b": "b001-pg"}[active_on]): "active"}
-    assert rules(after(None, ONE_SITE, GROUP), after(None, ONE_SITE), instances=instances, older=older) == expected
 
 
 @pytest.mark.parametrize("change", [role(server="a"), role("pg", server="a")], ids=["replaced", "moved"])
@@ -295,3 +276,8 @@ def test_skipping_a_server_does_not_lift_the_wait_for_its_standby():
     assert (gate.servers, gate.protects_data) == (("b001-b",), True)
     (step,) = listed_steps.to_api_steps(steps.plan_migration(group, second, observed), full=False)
     assert step.needs == step.waits_for == ("b001-b",)
+
+
+@pytest.mark.parametrize(("server", "role"), [("b001-a", "b001-pg2"), ("b001-b", "b001-pg")])
+def test_a_standby_can_be_undone_whichever_instance_is_active(server, role):
+    assert rules(after(None, ONE_SITE, GROUP), after(None, ONE_SITE), instances={(server, role): "active"}) == []

@@ -2,11 +2,8 @@
 
 import pytest
 
-from coordinator import features
 from coordinator.config import notation, reading
 from coordinator.config.reading import application_sections, format_checks, section_index
-from coordinator.mic.config import known_versions
-from coordinator.mic.state import records
 from tests.support import two_teams
 from tiercast.api import base
 
@@ -46,11 +43,6 @@ def test_a_missing_value_is_rejected_only_in_a_json_file_that_a_user_gives():
     assert application_sections.declared_applications([("system.json", FAULTY)]) == frozenset()
     with pytest.raises(section_index.UnreadableError, match=r"system\.json:8"):
         section_index.check_formats((("system.json", FAULTY),))
-
-
-def test_an_older_coordinator_is_known_to_lack_comments():
-    found = [known_versions.newer_source_keys([records.Text("a.json", text)], 11) for text in (DOCUMENT, CLEAN)]
-    assert found == [[features.JSON_COMMENTS], []]
 
 
 @pytest.mark.anyio

@@ -6,7 +6,7 @@ import pytest
 
 from coordinator import names
 from coordinator.api.etcd import about
-from coordinator.config import admin_access, document_keys, expansion, topology, validation
+from coordinator.config import admin_access, expansion, topology, validation
 from coordinator.host import role_types
 from coordinator.mic.servers import ws_certificate
 from coordinator.store import membership
@@ -28,15 +28,9 @@ def errors_of(value):
 
 
 @pytest.mark.parametrize("name", ["hq", "HQ.acme.example", "tiercast-0.peers.default.svc", "a_1.cafe", "1.hq"])
-def test_a_name_is_valid_and_needs_protocol_10(name):
+def test_a_name_is_valid(name):
     assert errors_of(document(c1=name)) == []
-    assert document_keys.keys_newer_than_protocol(document(c1=name), 9) == ("servers.interfaces",)
     assert membership.parse_addresses(f"c1={name}") == {"c1": name}
-
-
-@pytest.mark.parametrize("address", ["10.1.0.11", "fd00::a", "::ffff:10.1.0.11", "auto"])
-def test_other_addresses_do_not_need_protocol_10(address):
-    assert document_keys.keys_newer_than_protocol(document(c1=address), 9) == ()
 
 
 @pytest.mark.parametrize(

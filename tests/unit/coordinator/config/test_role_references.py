@@ -8,11 +8,8 @@ import yaml
 from coordinator import names
 from coordinator.config import expansion, model, reading, references, topology, validation
 from coordinator.config.changes import diff, rendering, transition
-from coordinator.config.rules import versions
 from coordinator.host import role_types
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import follower
-from nodeagent.servershell.workers import node
 from tests.support import builders
 from tiercast.api import findings
 
@@ -166,43 +163,6 @@ def test_what_programs_write_in_such_braces_themselves_is_no_reference(text: str
     made = document(files={"page.py": text})
     assert not faults(made)
     assert params_on(made, N2, "app1")["files"] == {"page.py": text}
-
-
-def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_role() -> None:
-    live = transition.DocumentInUse(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
-    (refusal, other) = transition.plan(
-        [live],
-        document(),
-        role_types.load(),
-        older={N1: versions.InstalledVersions(1), N2: versions.InstalledVersions(1)},
-    ).refusals
-    assert (refusal.rule, other.rule) == ("D13", "D13")
-    assert "the reference {address:redis1} cannot be read by the older version of Tiercast on n2" in refusal.message
-    assert not transition.plan(
-        [live], document(), role_types.load(), older={N1: versions.InstalledVersions(1)}
-    ).refusals
-
-
-def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_reference() -> None:
-    (planned,) = topology.nodes(expansion.expand(document()), N2)
-    (before,) = topology.nodes(expansion.expand(document(command=["x"])), N2)
-    for max_protocol, replaced in ((1, True), (2, False)):
-        old = node.Node(planned.name)
-        old.adopted = True
-        old.plan(before)
-        old.update_ack(
-            messages.AckState(
-                names.Version(1, 1),
-                names.Digest("d"),
-                messages.Level.READY,
-                messages.Outcome.OK,
-                names.Epoch(1, 1),
-                max_protocol=max_protocol,
-            )
-        )
-        assert not old.outdated
-        old.plan(planned)
-        assert old.outdated is replaced
 
 
 def warnings(old: model.Document, new: model.Document) -> list[str]:

@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from coordinator import features
 from coordinator.config import expansion, topology
 from coordinator.config.rules import versions
 from coordinator.host import role_types
-from tests.support import builders
+from tests.support import builders, feature_rows
 
+pytestmark = pytest.mark.usefixtures("example_features")
 CATALOGUE = role_types.load()
 CHANGES = {
     "keys": lambda plain: plain.update(keys={"publish": ["flags/"]}),
@@ -32,10 +32,10 @@ def verdicts(feature, older, before=BEFORE, restarting=("web1",)):
 
 @pytest.mark.parametrize("feature", CHANGES)
 def test_only_a_connected_server_blocks_a_feature_and_only_when_it_is_introduced(feature):
-    assert verdicts(feature, {"n1": versions.InstalledVersions(3)}) == [True]
-    assert verdicts(feature, {"n1": versions.InstalledVersions(3, connected=False)}) == [False]
-    assert verdicts(feature, {"n1": versions.InstalledVersions(3)}, before=expanded(feature)) == [False]
-    assert verdicts(feature, {"n1": versions.InstalledVersions(4)}) == []
+    assert verdicts(feature, {"n1": versions.InstalledVersions(feature_rows.OLD)}) == [True]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(feature_rows.OLD, connected=False)}) == [False]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(feature_rows.OLD)}, before=expanded(feature)) == [False]
+    assert verdicts(feature, {"n1": versions.InstalledVersions(feature_rows.NEW)}) == []
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_only_a_connected_server_blocks_a_feature_and_only_when_it_is_introduced
 def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role, blocked):
     server = BEFORE.roles[role].server
     (node,) = (node for node in topology.nodes(BEFORE, server) if BEFORE.roles[role] in node.roles)
-    older = {server: versions.InstalledVersions(max(features.RELEASES), {node.name: 3})}
+    older = {server: versions.InstalledVersions(feature_rows.NEW, {node.name: feature_rows.OLD})}
     assert {feature for feature in CHANGES if verdicts(feature, older) == [True]} == blocked
     (obstacle,) = versions.obstacles(BEFORE, expanded("keys"), CATALOGUE, older)
     assert "upgrade refresh" in obstacle.steps[0]
@@ -53,15 +53,6 @@ def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role
 
 def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running():
     (node,) = (node for node in topology.nodes(BEFORE, "n1") if BEFORE.roles["web1"] in node.roles)
-    assert verdicts("position", {"n1": versions.InstalledVersions(5, {node.name: 3})}, restarting=()) == [True]
-
-
-@pytest.mark.parametrize("kind", ["process", "job"])
-def test_neither_an_older_agent_nor_an_older_worker_gets_a_sandbox(kind):
-    plain = builders.written(builders.document())
-    plain["roles"]["web1"] = {"type": kind, "params": {"command": ["a"], "sandbox": {"private_tmp": True}}}
-    target = expansion.expand(msgspec.convert(plain, type(BEFORE.document)))
-    (node,) = (node for node in topology.nodes(target, "n1") if target.roles["web1"] in node.roles)
-    for installed in (versions.InstalledVersions(7), versions.InstalledVersions(8, {node.name: 7})):
-        (obstacle,) = versions.obstacles(BEFORE, target, CATALOGUE, {"n1": installed})
-        assert (obstacle.forbids, "sandbox" in obstacle.message, "n1" in obstacle.message) == (True,) * 3
+    assert verdicts(
+        "position", {"n1": versions.InstalledVersions(feature_rows.NEW, {node.name: feature_rows.OLD})}, restarting=()
+    ) == [True]

@@ -11,7 +11,7 @@ from coordinator.config import expansion, validation
 from coordinator.config.rules import versions
 from coordinator.host import role_types
 from nodeagent.roles import job_type
-from tests.support import builders
+from tests.support import builders, feature_rows
 
 SOURCE = """
 import click, msgspec
@@ -65,6 +65,7 @@ def test_a_command_of_the_first_release_cannot_be_replaced():
 
 
 @pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.usefixtures("example_features")
 def test_the_own_role_type_keeps_its_name_whatever_the_order_of_the_packages(step):
     catalogue = role_types.load_from(list(importlib.metadata.entry_points(group="nodeagent.roles"))[::step])
 
@@ -76,9 +77,9 @@ def test_the_own_role_type_keeps_its_name_whatever_the_order_of_the_packages(ste
     document = builders.modify(change)
     findings = [one for one in validation.validate(document, catalogue) if one.path[1] in {"mine", "report"}]
     assert [(one.severity, one.path[1], "builtin:job" in one.hint) for one in findings] == [("warning", "mine", True)]
-    assert [use.role.name for use in versions.newer_feature_uses(expansion.expand(document), catalogue, 3)] == [
-        "report"
-    ]
+    assert [
+        use.role.name for use in versions.newer_feature_uses(expansion.expand(document), catalogue, feature_rows.OLD)
+    ] == ["report"]
 
 
 def test_a_server_without_the_package_can_run_the_built_in_type_under_both_names():

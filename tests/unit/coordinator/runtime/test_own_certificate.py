@@ -6,9 +6,7 @@ import msgspec
 import pytest
 import trustme
 
-from coordinator import features
 from coordinator.config import core_params
-from coordinator.runtime import types
 from coordinator.runtime.roles import own_certificate
 from coordinator.trust import tls
 
@@ -81,14 +79,3 @@ def test_renewed_files_are_taken_and_broken_ones_leave_what_was_read(own, params
 def test_half_of_a_pair_is_refused_in_the_document(given):
     with pytest.raises(msgspec.ValidationError, match="must be set together"):
         msgspec.convert(given, core_params.WsParams)
-
-
-def test_an_older_server_cannot_read_the_parameters_of_a_certificate():
-    given = {"port": 8443, "certificate": "/a", "certificate_key": "/b"}
-
-    def newer(role_type, params, protocol):
-        return tuple(path for path, _ in features.newer_parameters(role_type.name, params, protocol))
-
-    assert newer(types.WS, given, 1) == ("certificate", "certificate_key")
-    assert newer(types.WS, given, 2) == newer(types.WS, {"port": 8443}, 1) == ()
-    assert newer(types.MIC, {"etcd_certificates": False}, 1) == ("etcd_certificates",)

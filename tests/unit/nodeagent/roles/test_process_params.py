@@ -1,15 +1,12 @@
 """Parameters of the role types that come with a node."""
 
-import re
 from typing import Any
 
 import msgspec
 import pytest
 
-from coordinator import features
 from coordinator.host import role_types
 from nodeagent.roles import durations, greeter_params, greeter_type, process, process_params, process_type
-from tests.released import formats
 
 
 def params(**given: Any) -> process_params.ProcessParams:
@@ -127,28 +124,6 @@ def test_both_types_are_found_by_entry_point_and_have_a_schema() -> None:
         assert known[name].params_schema()  # type: ignore[index]
 
 
-def test_every_parameter_that_the_first_release_does_not_know_says_since_when() -> None:
-    released = formats.released()["types"]["parameters of process"]["lines"]
-    known = {line.split(":")[0].split(".")[1] for line in released if line.startswith(".")}
-    newer = {path for path, _ in features.newer_features("parameter", "process", 1)}
-    fields = {one.name for one in msgspec.structs.fields(process_params.ProcessParams)}
-    assert fields - {re.sub(r"\W.*", "", name) for name in known} <= newer
-    probes = {one.name for one in msgspec.structs.fields(process_params.Ready)} - {"tcp", "exec", "after"}
-    assert {f"ready.{name}" for name in probes} <= newer
-
-
-def test_parameters_that_an_older_program_refuses_are_found_in_what_a_document_gives() -> None:
-    old = {"command": ["a"], "files": {"a": "b"}, "ready": {"tcp": 1}}
-    assert not list(features.newer_parameters("process", old, 1))
-    for given, name in (
-        ({"check": ["a"]}, "check"),
-        ({"ready": {"http": {"port": 1}}}, "ready.http"),
-        ({"files": {"a": {"text": "b"}}}, "files.*.text"),
-    ):
-        assert list(dict(features.newer_parameters("process", old | given, 1))) == [name]
-        assert not list(features.newer_parameters("process", old | given, 2))
-
-
 @pytest.mark.parametrize(
     ("command", "places"),
     [
@@ -244,10 +219,3 @@ def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, w
     probe = {"http": {"port": 80, "host": host}, "address": address}
     warnings = process_params.find_warnings(process_type.TYPE.read({"command": ["run"], "health": probe}))
     assert [warning.path for warning in warnings] == [("health", "http", "host")] * warns
-
-
-@pytest.mark.parametrize(
-    ("timeout", "protocol", "newer"), [("40s", 6, ()), ("6m", 6, ("stop.timeout=6m",)), ("6m", 7, ())]
-)
-def test_an_older_server_does_not_get_a_long_stop(timeout, protocol, newer):
-    assert process_params.unsupported_params({"command": ["run"], "stop": {"timeout": timeout}}, protocol) == newer

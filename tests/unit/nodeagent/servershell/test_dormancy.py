@@ -111,10 +111,9 @@ def test_a_revision_that_concerns_the_job_starts_its_process_from_scratch(change
     assert (server.is_ready, server.start()) == (False, False)
 
 
-def test_a_process_of_an_older_release_or_with_a_warning_stays():
-    old, warned = Server(), Server()
-    old.workers.nodes[NAME].max_protocol = 4
+def test_a_process_with_a_warning_stays():
+    warned = Server()
     ack = warned.workers.nodes[NAME].ack
     roles = (msgspec.structs.replace(ack.roles[0], code="time_zone_unknown"),)
     warned.workers.nodes[NAME].update_ack(msgspec.structs.replace(ack, roles=roles))
-    assert old.ask_to_leave() == warned.ask_to_leave() == []
+    assert warned.ask_to_leave() == []

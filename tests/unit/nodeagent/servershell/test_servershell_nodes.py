@@ -20,6 +20,7 @@ from nodeagent.servershell import acks, core
 from nodeagent.servershell import events as shell_events
 from nodeagent.supervision import machine, spec
 from tests.security import cluster
+from tests.support import feature_rows
 from tests.unit.nodeagent.servershell.running_workers import LINK, PROCESS
 from tiercast.common import limits
 
@@ -44,7 +45,8 @@ def test_a_heartbeat_does_not_scan_all_workers(made: cluster.Cluster, monkeypatc
     assert cluster.hear(shell, LINK, messages.Heartbeat(b"", made.content.numbers, 0)) == ()
 
 
-@pytest.mark.parametrize(("max_protocol", "is_offered"), [(3, False), (4, True)])
+@pytest.mark.parametrize(("max_protocol", "is_offered"), [(feature_rows.OLD, False), (feature_rows.NEW, True)])
+@pytest.mark.usefixtures("example_features")
 def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, max_protocol, is_offered):
     body = model.canonical(msgspec.structs.replace(cluster.document(), keys=model.Keys(publish=("flags/",))))
     record, target = made.pair(2, model.digest(body), len(body))
@@ -59,7 +61,7 @@ def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, ma
     verdict = shell._build_ack()
     assert bool(cluster.sent_frames(outputs, messages.Offer)) is is_offered
     assert verdict.code == ("" if is_offered else "old_worker")
-    assert verdict.workers == (messages.OldWorker(cluster.NODE, max_protocol),)
+    assert verdict.workers == (() if is_offered else (messages.OldWorker(cluster.NODE, max_protocol),))
     assert signals(list(outputs)) == []
 
 

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from coordinator.config import document_keys, leases, model
-from nodeagent.roles import greeter_type, process_params
+from coordinator.config import leases, model
+from nodeagent.roles import process_params
 from tiercast.common import durations, units
 
 
@@ -28,17 +28,3 @@ def test_sizes_are_powers_of_1024(text, mebibytes):
 def test_other_sizes_are_rejected(text):
     with pytest.raises(ValueError, match="is not a size"):
         units.size_bytes(text)
-
-
-def test_new_spellings_are_reported_for_released_servers_only():
-    params = {"start_timeout": "1m30s", "stop": {"timeout": "5s"}, "limits": {"memory": "1.5G"}}
-    assert process_params.unsupported_params(params, 3) == ("start_timeout=1m30s", "limits.memory=1.5G")
-    assert process_params.unsupported_params(params, units.PROTOCOL) == ()
-    assert greeter_type.TYPE.newer({"delay": "1d"}, 3) == ("delay=1d",)
-    document = model.Document(
-        schema=model.SCHEMA,
-        general=model.General(master_domain="a"),
-        rollout=model.Rollout(stage_time="1h30m"),
-    )
-    assert document_keys.keys_newer_than_protocol(document, 3) == ("rollout.stage_time=1h30m",)
-    assert document_keys.keys_newer_than_protocol(document, units.PROTOCOL) == ()

@@ -8,7 +8,6 @@ from coordinator.cli.output import document_text
 from coordinator.config import applications, equivalence, expansion, model, reading
 from coordinator.config.compiler import running
 from coordinator.config.reading import document as document_reading
-from coordinator.config.rules import versions
 from tests.support import application_documents as documents
 from tests.support import source_documents
 from tiercast.api import findings
@@ -192,11 +191,3 @@ def test_a_role_that_changes_its_application_is_a_change():
     )
     assert expansion.expand(one).roles == expansion.expand(other).roles
     assert not equivalence.same_system(one, other)
-
-
-def test_an_offline_server_of_an_older_release_blocks_the_key():
-    before = expansion.expand(source_documents.check_data(documents.undeclared()).document)
-    older = {"b001-a": versions.InstalledVersions(6, connected=False)}
-    (obstacle,) = versions.obstacles(before, expansion.expand(documents.compiled()), CATALOGUE, older)
-    assert obstacle.forbids
-    assert "b001-a" in obstacle.message

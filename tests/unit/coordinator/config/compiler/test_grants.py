@@ -1,17 +1,13 @@
 """A grant limits what an application may contain, and keeps everything else away from what its team controls."""
 
-import datetime as dt
 import json
 
 import msgspec
 import pytest
 
-from coordinator import features, names
 from coordinator.config import application_parts, expansion, grants, model, reading, schema
-from coordinator.config.changes import grant_warnings, transition
 from coordinator.config.compiler import source
 from coordinator.config.reading import application_sections
-from coordinator.config.rules import versions
 from tests.support import source_documents, team_documents
 from tests.support.team_documents import (
     SECTION,
@@ -325,7 +321,7 @@ def test_a_granted_section_has_a_size_limit(change):
 
 
 @pytest.mark.parametrize("own", [{}, {"environment": None}, {"environment": {model.NO_NEW_PRIVILEGES_VARIABLE: None}}])
-def test_every_granted_role_has_no_new_privileges_in_a_form_that_older_servers_accept(own):
+def test_every_granted_role_has_no_new_privileges(own):
     whole = team_documents.data(params("environment: {A: a}"))
     whole["site_templates"]["branch"]["roles"]["signs"]["params"] = own
     document = source_documents.check_data(whole).document
@@ -336,43 +332,7 @@ def test_every_granted_role_has_no_new_privileges_in_a_form_that_older_servers_a
         model.NO_NEW_PRIVILEGES_VARIABLE: "1",
     }
     assert not grants.is_granted_role(expanded.roles["b1-pg"])
-    assert list(versions.newer_feature_uses(expanded, source_documents.CATALOGUE, 7)) == []
     assert b"grants" not in model.canonical(document)
-
-
-def test_the_plan_names_the_servers_that_are_too_old_for_a_grant():
-    older = {
-        "b1-a": versions.InstalledVersions(7, connected=False),
-        "b1-b": versions.InstalledVersions(7),
-        "b2-a": versions.InstalledVersions(8, {"b2-signs@10.1.2.11": 7}),
-    }
-    (warning,) = grant_warnings.outdated_server_warnings(expansion.expand(compiled()), older)
-    assert "b1-a (0.6.0, offline), b2-a (worker process of 0.6.0)" in warning
-    assert not list(grant_warnings.outdated_server_warnings(expansion.expand(compiled("grants: null")), older))
-    unrelated = {"b2-a": versions.InstalledVersions(8, {"b2-pg@10.1.2.11": 7})}
-    assert not list(grant_warnings.outdated_server_warnings(expansion.expand(compiled()), unrelated))
-
-
-@pytest.mark.parametrize(("active", "verdict"), [((), "unchanged"), (("grants: null",), "direct")])
-def test_an_older_server_causes_a_warning_in_every_plan_but_blocks_none(active, verdict):
-    live = transition.DocumentInUse(names.Version(1, 1), compiled(*active), frozenset({"b1-a"}))
-    older = {"b1-a": versions.InstalledVersions(7)}
-    plan = transition.plan([live], compiled(), source_documents.CATALOGUE, today=dt.date(2026, 1, 1), older=older)
-    assert (plan.verdict, [warning.rule for warning in plan.warnings]) == (verdict, ["grants"])
-
-
-def test_the_new_keys_of_a_source_are_known_as_such():
-    whole = team_documents.data(
-        templates("x: {runs_with: signs}"), branch_roles("signs: {count: 0}"), "roles: {a: {count: 10}}",
-        "sites: {b1: {roles: {signs: {count: '{var:n}'}}}}",
-    )  # fmt: skip
-    assert [one.name for one in features.newer_source_keys(whole, 7)] == [
-        "grants",
-        "applications.*.templates.*.runs_with",
-        "sites.*.roles.*.count",
-        "site_templates.*.roles.*.count",
-    ]
-    assert not list(features.newer_source_keys(whole, 8))
 
 
 def test_the_grants_come_from_the_shared_part_and_never_from_a_spliced_file():

@@ -2,10 +2,8 @@
 
 import pytest
 
-from coordinator import features
-from coordinator.config import document_keys, expansion, model, receivers
+from coordinator.config import model, receivers
 from coordinator.config.changes import as_written, diff
-from coordinator.config.rules import versions
 from tests.support import source_documents
 
 NOTIFY = """
@@ -21,30 +19,13 @@ MAIL = {
 }
 
 
-def test_the_receivers_reach_the_coordinator_in_a_form_that_every_release_accepts():
+def test_the_receivers_reach_the_coordinator_in_the_compiled_document():
     plain, document = source_documents.compiled(), source_documents.compiled(NOTIFY)
     assert receivers.of_document(model.decode(model.canonical(document))) == {
         "ops": receivers.Receiver("https://hooks.acme.example/tiercast", after="5m"),
         "chat": receivers.Receiver(receivers.SecretUrl("chat-hook"), "slack", "1m", ("b0*",), "critical"),
     }
-    assert (document.schema, document_keys.keys_newer_than_protocol(document, 1)) == (plain.schema, ())
-
-
-@pytest.mark.parametrize("change", ["heartbeat: 1m", "format: teams"])
-def test_a_setting_that_an_older_coordinator_cannot_read_needs_only_the_coordinators_to_be_upgraded(change):
-    def needs(*layers):
-        expanded = expansion.expand(source_documents.compiled(NOTIFY, *layers))
-        uses = versions.newer_feature_uses(expanded, source_documents.CATALOGUE, 6)
-        return [(use.subject, use.feature.readers) for use in uses]
-
-    assert needs() == []
-    assert needs(f"notify: {{ops: {{{change}}}}}") == [("notify.ops", features.AffectedComponents.COORDINATOR)]
-
-
-def test_an_unverified_mail_server_needs_coordinators_that_know_the_setting():
-    document = source_documents.compiled({"notify": {"ops": {**MAIL, "insecure_skip_verify": True}}})
-    uses = versions.newer_feature_uses(expansion.expand(document), source_documents.CATALOGUE, 7)
-    assert [use.feature for use in uses] == [features.UNVERIFIED_MAIL]
+    assert document.schema == plain.schema
 
 
 def test_alertmanager_may_have_a_path_prefix():

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from coordinator import features
 from coordinator.config import equivalence, expansion, model, reading, references, second_schema
 from coordinator.config.compiler import placeholders, upgrade
 from coordinator.config.reading import explanation
@@ -74,7 +73,6 @@ def test_every_hook_probe_and_check_accepts_the_placeholders_of_command(name):
     words = params[name] if name in references.COMMANDS else params[name]["exec"]
     assert list(words) == list(params["command"])
     assert list(words[1:5]) == ["10.1.1.12:5432", "{state}/10.1.1.12", "19", "{print}"]
-    assert len(list(features.newer_parameters("process", {name: params[name]}, 8))) == (name not in references.PROBES)
 
 
 def test_the_references_of_a_restart_check_survive_printing_the_compiled_document():

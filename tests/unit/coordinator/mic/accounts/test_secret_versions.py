@@ -17,7 +17,7 @@ from coordinator.mic.state import chunks, secret_index
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from coordinator.trust import authority, certificates, secret_transfer, secret_values
-from tests.support import mic_world, secret_world, shops
+from tests.support import feature_rows, mic_world, secret_world, shops
 from tiercast import errors
 from tiercast.api import base, holds, people, secrets, servers, views
 from tiercast.common import limits
@@ -221,6 +221,7 @@ async def test_old_versions_are_deleted():
         assert len((await system.world.store.scan(records.VALUES)).items) == limits.SECRET_VERSIONS
 
 
+@pytest.mark.usefixtures("example_features")
 async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
     async with secret_world.running() as system:
         await system.put(b"one")
@@ -231,7 +232,7 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
             messages.Level.READY,
             messages.Outcome.OK,
             names.Epoch(99, 1),
-            max_protocol=3,
+            max_protocol=feature_rows.OLD,
         )
         system.tree.say(system.ids["n2"], old)
         planned = (await plan(system, secret_world.document()))[1]
@@ -242,7 +243,7 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
         system.tree.leave(system.ids["n2"])
         planned = (await plan(system, secret_world.document()))[1]
         (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "D13")
-        assert (planned["verdict"], "n2 (0.2.0, offline)" in warning["message"]) == ("direct", True)
+        assert (planned["verdict"], "n2 (0.12.0, offline)" in warning["message"]) == ("direct", True)
         system.tree.say(system.ids["n1"], old)  # it runs the site's relay
         assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
 

@@ -14,7 +14,7 @@ from coordinator.store import commands
 from tests.support import builders, etcd_cluster, history_world, mic_world, owned_world, people_world
 from tests.support.owned_world import SHOP
 from tiercast import errors
-from tiercast.api import base, compatibility, kv
+from tiercast.api import base, kv
 from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
@@ -258,26 +258,6 @@ async def test_an_owned_folder_survives_a_move_into_etcd(stopped, tmp_path):
             assert [(await world.call(V.KV_TXN, request))["succeeded"] for _ in range(2)] == [True, True]
             await world.own(SHOP, {"port": "81"})
             await rejects(world, "shop/port", "http")
-
-
-async def test_a_schema_needs_upgraded_coordinators(world):
-    await world.own(SHOP, {"port": "80"})
-    world.tree.connect(mic_world.FIRST)
-    world.tree.ack(mic_world.FIRST)
-    ack = world.served.ctx.master.convergence.facts[mic_world.FIRST].ack
-    epoch = msgspec.structs.replace(ack.epoch, boot=ack.epoch.boot + 1)
-    world.tree.say(mic_world.FIRST, msgspec.structs.replace(ack, max_protocol=10, epoch=epoch))
-    assert "0.10.0" in (await world.own(TEXT, {"port": "http"}, "refused"))["detail"]
-    await world.own(SHOP, {"port": "81"})
-    await world.own(None, {})
-
-
-async def test_the_check_of_a_downgrade_names_the_folders_and_the_tokens(world):
-    await world.own({}, {}, token=await world.account("ci", "schema:shop/"))
-    await world.account("till", "reveal:shop/")
-    warnings = (await world.call(V.DOWNGRADE, compatibility.CheckDowngrade(release="0.9.0")))["warnings"]
-    for words in (("own schemas", "shop/"), ("`schema`", " ci "), ("`reveal`", " till ")):
-        assert any(all(word in warning for word in words) for warning in warnings)
 
 
 async def test_a_domain_cannot_leave_a_schema_or_its_history_to_a_later_domain(world):

@@ -35,17 +35,6 @@ async def test_a_gradual_change_warns_about_a_call_to_another_site(callee, optio
     assert ("(south-signs calls north-shop)" in str(response)) is warns
 
 
-@pytest.mark.parametrize(("options", "warns"), [(two_teams.NIGHT, True), ({"at_once": True}, False)])
-async def test_a_change_with_a_window_warns_about_an_agent_that_does_not_follow_a_call(options, warns):
-    teams = await two_teams.Teams().open(source(9000, "shop"))
-    teams.servers["south-a"].max_protocol = 7
-    await teams.run(4)
-    code, response = await teams.apply(source(9001, "shop"), dry_run=True, **options)
-    assert code == "", response
-    found = [one for one in response["warnings"] if "older than 0.7.0" in one]
-    assert ["(south-signs calls south-shop)" in one and "on south-a;" in one for one in found] == [True] * warns
-
-
 async def test_a_change_that_renames_the_callee_still_warns_about_a_call_to_another_site():
     def with_till(port, name):
         role = {"like": "shop", "params": {"identity": "north-till", "ready": {"tcp": port}}}

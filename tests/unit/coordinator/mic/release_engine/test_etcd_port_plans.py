@@ -3,15 +3,12 @@
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import expansion, topology
+from coordinator.config import expansion
 from coordinator.config.changes import transition
-from coordinator.config.rules import versions
 from coordinator.runtime import types
 from tests.support import branches, builders
 
 pytestmark = pytest.mark.anyio
-OLD, NEW = 9, 10
 
 
 def with_params(**params_by_role):
@@ -24,35 +21,24 @@ def with_params(**params_by_role):
 
 
 @pytest.mark.parametrize(
-    ("name", "params", "agent", "worker", "expected"),
+    ("name", "params", "expected"),
     [
-        ("mic1", {"etcd_port": 2379}, NEW, NEW, "hot"),
-        ("mic1", {"etcd_port": 2379}, OLD, OLD, "restart"),
-        ("mic1", {"etcd_certificates": False}, NEW, NEW, "hot"),
-        ("mic1", {"etcd_certificates": False}, NEW, OLD, "restart"),
-        ("mic1", {"port": 7411, "etcd_port": 2379}, NEW, NEW, "restart"),
-        ("ica", {"etcd_port": 2479}, NEW, NEW, "hot"),
-        ("ica", {"etcd_port": 2479}, NEW, OLD, "restart"),
-        ("ica", {"etcd_scopes": True}, OLD, OLD, "hot"),
+        ("mic1", {"etcd_port": 2379}, "hot"),
+        ("mic1", {"etcd_certificates": False}, "hot"),
+        ("mic1", {"port": 7411, "etcd_port": 2379}, "restart"),
+        ("ica", {"etcd_port": 2479}, "hot"),
+        ("ica", {"etcd_scopes": True}, "hot"),
     ],
 )
-def test_the_action_depends_on_the_version_of_the_worker_process(name, params, agent, worker, expected):
+def test_only_a_change_of_the_main_port_restarts_the_role(name, params, expected):
     before = with_params()
-    expanded = expansion.expand(before)
-    server = expanded.roles[name].server
-    own = [node.name for node in topology.nodes(expanded, server) if expanded.roles[name] in node.roles]
-    older = {server: versions.InstalledVersions(agent, dict.fromkeys(own, worker))}
-    older[names.ServerName("b1")] = versions.InstalledVersions(OLD)
     catalogue = {**builders.CATALOGUE, "mic": types.MIC, "ic": types.IC}
-    plan = transition.plan(
-        [transition.DocumentInUse(None, before)], with_params(**{name: params}), catalogue, older=older
-    )
+    plan = transition.plan([transition.DocumentInUse(None, before)], with_params(**{name: params}), catalogue)
     assert [(change.role, change.action) for change in plan.difference.roles] == [(name, expected)]
 
 
-async def test_the_forecast_shows_a_restart_only_for_the_older_server():
+async def test_the_forecast_shows_a_reload():
     chain = await branches.Chain().open(with_params())
-    chain.agents["b1"].max_protocol = OLD
     await chain.run(2)
     port = {"etcd_port": 2379}
     response = await chain.change(with_params(mic1=port, ica=port, icb=port))
@@ -62,7 +48,7 @@ async def test_the_forecast_shows_a_restart_only_for_the_older_server():
         for server in group["servers"]
         for program in server["programs"]
     }
-    assert actions == {"mic1": "reload", "ica": "reload", "icb": "restart"}
+    assert actions == {"mic1": "reload", "ica": "reload", "icb": "reload"}
 
 
 async def test_the_etcd_port_of_a_coordinator_cannot_wait_for_a_window():

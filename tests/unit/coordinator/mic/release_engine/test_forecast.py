@@ -188,17 +188,6 @@ async def test_programs_that_can_postpone_their_restart_are_named():
     assert notes(await plan(chain, document("v2", change=ask_first), at_once=True), "busy") == []
 
 
-async def test_an_older_agent_that_cannot_take_turns_is_named(chain):
-    chain.agents["b1"].max_protocol = 4
-    await chain.run(2)
-    planned = await plan(chain, document("v2"), keep=1)
-    assert notes(planned, "older_agent") == [["b1"]]
-    assert [(group["keep"], group["server_count"]) for group in planned["forecast"]["restarts"]] == [
-        (0, 1),
-        (1, 5),
-    ]
-
-
 async def test_a_migration_lists_the_restarts_of_each_step(chain):
     planned = await plan(chain, document(hosts={"a1": 21}))
     listed = {

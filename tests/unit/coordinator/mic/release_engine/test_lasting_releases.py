@@ -3,6 +3,8 @@
 import pytest
 
 from coordinator.mic.restarts import urgent_fixes
+from coordinator.mic.rollout.actions import transaction
+from coordinator.propagation.protocol import objects
 from tests.support import branches
 from tests.support.branches import BROKEN, document, with_shops
 from tiercast.api import base, holds
@@ -238,12 +240,6 @@ async def test_a_repair_is_evaluated_by_its_own_programs(chain, version, state):
 # --- urgent fixes that an offline branch owes -------------------------------------------------------------------------
 
 
-async def run_0_6(chain, *servers):
-    for server in servers:
-        chain.agents[server].max_protocol = 7
-    await chain.run(4)
-
-
 async def miss_a_fix(chain, **options):
     await chain.set_line("b", is_up=False)
     await chain.change(document("fix"), 30, urgent=True, **options)
@@ -254,9 +250,8 @@ def earlier_revisions(chain):
     return [(one.pointer.revision, one.sites) for one in chain.target.earlier_revisions]
 
 
-@pytest.mark.parametrize("older", [(), ("b1",), ("b1", "b2")])
-async def test_a_branch_gets_its_urgent_fix_alone_and_the_later_releases_in_its_window(chain, older):
-    await run_0_6(chain, *older)
+async def test_a_branch_gets_its_urgent_fix_alone_and_the_later_releases_in_its_window(chain):
+    await chain.run(4)
     await chain.set_line("b", is_up=False)
     await chain.change(document("fix"), 30, urgent=True)
     await chain.change(document("v2"), 10, window=NIGHT)
@@ -296,27 +291,18 @@ async def test_a_new_coordinator_serves_the_document_of_an_owed_fix(chain):
     assert chain.target.earlier_revisions[0].pointer.digest in chain.ctx.bodies
 
 
-async def test_the_offer_to_an_older_branch_ends_when_the_branch_is_upgraded(chain):
-    await run_0_6(chain, "b1", "b2")
+async def test_the_offer_of_a_fix_in_a_stored_target_ends(chain):
     await miss_a_fix(chain)
-    chain.start_s = 20.0, 20.0
+    (fix,) = chain.target.earlier_revisions
+    txn = transaction.Transaction(chain.ctx, None)
+    txn.sign_new_target(prepared=fix.pointer, early=objects.EarlyServers(servers=(chain.agents["b1"].id,)))
+    await txn.commit()
+    assert chain.target.prepared == fix.pointer
+    await chain.fail_over()
     await chain.set_line("b", is_up=True)
     await chain.run(4)
-    assert (chain.target.prepared.revision, earlier_revisions(chain)) == (3, [])
-    chain.agents["b1"].max_protocol = chain.agents["b2"].max_protocol = 8
-    await chain.fail_over()
-    await chain.run(4)
-    assert (chain.target.prepared, earlier_revisions(chain)) == (None, [(3, ("b",))])
+    assert (chain.target.prepared, chain.target.early) == (None, None)
     assert (await chain.dark_sites(60), chain.versions()) == (set(), "fix fix fix fix fix fix")
-
-
-async def test_the_plan_and_a_problem_name_an_older_branch_that_cannot_get_its_fix_alone(chain):
-    await run_0_6(chain, "b2")
-    await miss_a_fix(chain)
-    assert list(urgent_fixes.open_problems(chain.ctx)) == []
-    response = await chain.change(document("v3"), 10, window=NIGHT, **PILOT)
-    assert "unchanged; postpones an urgent fix at b\n" in response["plan_text"]
-    assert [problem.site for problem in urgent_fixes.open_problems(chain.ctx)] == ["b"]
 
 
 async def test_a_release_of_a_new_executable_is_not_replaced_by_a_change_of_its_argument(chain):

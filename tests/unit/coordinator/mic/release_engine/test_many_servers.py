@@ -10,7 +10,7 @@ import pytest
 
 from coordinator.config import expansion
 from coordinator.mic.request import rollout_history, tracks
-from coordinator.mic.restarts import server_lists, urgent_fixes
+from coordinator.mic.restarts import server_lists
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import application_calls, shared_holds, windows
 from coordinator.mic.state import failover
@@ -217,16 +217,3 @@ async def test_every_promoted_standby_is_listed(chain, monkeypatch):
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.FailoverState).instances = {("a2", "shopa2"): "active"}
     assert windows.promoted_servers(chain.ctx) == ("a2",)
-
-
-async def test_an_urgent_fix_is_offered_to_older_agents_site_by_site(chain, monkeypatch):
-    monkeypatch.setattr(limits, "EARLY_SERVERS", 2)
-    for agent in chain.agents.values():
-        agent.max_protocol = 7
-    await chain.run(2)
-    ids, targets = sorted(chain.agents[name].id for name in branches.SERVERS), chain.ctx.convergence.targets
-    for server, site in zip(ids, "abdabd", strict=True):  # real IDs are random, so sites interleave
-        targets[server] = msgspec.structs.replace(targets[server], site=site)
-    postponed = dict.fromkeys(ids, chain.target.active.revision)
-    monkeypatch.setattr(urgent_fixes, "postponed_servers", lambda *_: postponed)
-    assert urgent_fixes.next_offer(chain.ctx)[1] == {ids[0], ids[3]}

@@ -5,7 +5,7 @@ history says.
 import msgspec
 import pytest
 
-from coordinator.config import document_keys, expansion
+from coordinator.config import expansion
 from coordinator.config.changes import data_sets
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.rules import decide
@@ -253,13 +253,6 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chai
     assert chain.target.restart_policy.promoted == promoted
 
 
-async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain):
-    chain.agents["b2"].max_protocol = 3
-    await chain.run(2)
-    code, problem = await chain.apply(document("v2"), window="22:00-05:00")
-    assert (code, problem["detail"].endswith("runs on b2 (0.2.0)")) == ("refused", True)
-
-
 @pytest.mark.parametrize(("site", "code"), [("b", ""), ("d", "refused")])
 async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_turns(chain, site, code):
     def move(plain):
@@ -269,7 +262,10 @@ async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_tu
     assert (await chain.apply(document(change=move), window="22:00-05:00"))[0] == code
     if not code:
         await chain.run(10)
-        assert (chain.target.restart_policy.keep, chain.waiting) == (0, "window")
+        assert ({one.conditions.together for one in chain.target.restart_policy.pending}, chain.waiting) == (
+            {True},
+            "window",
+        )
         assert (await chain.apply(document("v2", change=move)))[0] == "conflict"
 
 
@@ -296,7 +292,7 @@ async def test_now_overrides_the_window(chain, is_repeated):
     assert (response["staged"], chain.ctx.state.version.revision) == (False, 4)
 
 
-async def test_released_servers_can_read_a_document_with_the_new_settings(chain):
+async def test_the_rollout_settings_survive_in_the_stored_document(chain):
     settings = {
         "stages": ["label:ring=pilot", "rest"],
         "window": "22:00-05:00",
@@ -304,7 +300,6 @@ async def test_released_servers_can_read_a_document_with_the_new_settings(chain)
         "auto_revert": True,
     }
     await chain.change(document("v2", rollout=settings), 60, at_once=True)
-    assert document_keys.keys_newer_than_protocol(chain.ctx.state.document, 1) == ()
     await chain.change(document("v3", rollout=settings))
     policy = chain.record.policy
     assert (policy.stages[0], policy.window, policy.by_site, policy.auto_revert) == (

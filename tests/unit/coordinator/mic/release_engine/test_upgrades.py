@@ -25,6 +25,7 @@ from coordinator.mic.rollout.rules import cohorts
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.store import commands
 from nodeagent.installer import from_server
+from tests.released import releases as released
 from tests.support import branches, release_builds
 from tests.unit.coordinator.mic.release_engine import upgrade_world
 from tiercast import errors
@@ -33,6 +34,7 @@ from tiercast.common import limits
 
 system = upgrade_world.system
 pytestmark = pytest.mark.anyio
+PREVIOUS = released.PREVIOUS.version
 Verb = base.Verb
 
 
@@ -54,15 +56,16 @@ async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
 
 
 async def test_the_check_of_a_downgrade_names_the_command_that_changes_the_selected_release(system):
-    assert await system.downgrade_command("0.8.0") == ""
-    for version in ("0.8.0", "1.0"):
-        await system.upload(version)
+    assert await system.downgrade_command() == ""
+    await system.upload("1.0")
+    await system.upgrade("1.0")
+    assert await system.downgrade_command() == f"tiercast upgrade tiercast-{PREVIOUS}.tar.zst"
+    await system.upload(PREVIOUS)
+    for version in (PREVIOUS, "1.0"):
         await system.upgrade(version)
-    for version, command in (("0.8.0", "upgrade rollback"), ("0.4.0", "upgrade tiercast-0.4.0.tar.zst")):
-        assert await system.downgrade_command(version) == f"tiercast {command}"
-    assert await system.downgrade_command("0.3.0") == "", "this version ignores the selected release"
+    assert await system.downgrade_command() == "tiercast upgrade rollback"
     await system.upgrade(rollback=True)
-    assert await system.downgrade_command("0.8.0") == ""
+    assert await system.downgrade_command() == ""
 
 
 async def test_servers_that_were_installed_with_pip_can_be_downgraded_by_hand(system):
@@ -70,7 +73,7 @@ async def test_servers_that_were_installed_with_pip_can_be_downgraded_by_hand(sy
     await system.upgrade("1.0")
     system.unmanaged = tuple(system.agents)
     await system.run(4)
-    assert await system.downgrade_command("0.8.0") == ""
+    assert await system.downgrade_command() == ""
 
 
 async def test_a_rollback_after_a_refresh_undoes_the_change_before(system):
@@ -147,7 +150,7 @@ async def test_every_site_may_download_a_release_but_no_artifact_that_its_revisi
     assert not await site_access.may_download(system.ctx, placed.site, "b" * 64)
 
 
-@pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 3}, {"platforms": ["x86_64-3.11"]}])
+@pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 12}, {"platforms": ["x86_64-3.11"]}])
 async def test_a_release_that_cannot_run_the_system_is_refused(system, described):
     await system.change(
         branches.document(change=lambda plain: plain.update(schema="tiercast/2", keys={"publish": ["a/"]})),

@@ -93,14 +93,6 @@ async def test_an_urgent_rollback_leaves_the_other_windows_in_force(chain):
     assert chain.versions() == "v1 v1 v2 v2 v1 v1"
 
 
-async def test_an_urgent_change_is_rejected_for_a_server_of_release_0_3_0(chain):
-    chain.agents["b2"].max_protocol = 4
-    await chain.change(document("v2"), 10, window=NIGHT)
-    assert (await chain.apply(document("v2", change=FIX), urgent=True))[0] == "refused"
-    await chain.change(document("v2", change=with_shops(a="fix")), urgent=True)
-    assert chain.target.restart_policy.period == NIGHT, "the old server must keep its window"
-
-
 @pytest.mark.parametrize("options", [{}, {"by": "site", "stage_s": 1.0}], ids=["plain", "staged"])
 async def test_a_frozen_site_is_skipped_and_catches_up_after_the_thaw(chain, options):
     await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, site="b", message="stocktaking"))

@@ -10,6 +10,7 @@ from coordinator.config import release_labels
 from coordinator.hop.artifacts import artifact_cache, download
 from coordinator.mic.artifacts import catalogue
 from distribution import wheels
+from tests.released import releases
 from tests.support import artifact_trees, branches, small_releases
 from tiercast.api import artifacts, base, compatibility, upgrades
 
@@ -34,8 +35,8 @@ class System(branches.Chain):
         platform = "" if agent.name in self.unmanaged else str(PLATFORM)
         return msgspec.structs.replace(super()._ack(agent), platform=platform)
 
-    async def downgrade_command(self, version):
-        _, response = await self.ask(Verb.DOWNGRADE, compatibility.CheckDowngrade(release=version))
+    async def downgrade_command(self):
+        _, response = await self.ask(Verb.DOWNGRADE, compatibility.CheckDowngrade(release=releases.PREVIOUS.version))
         assert response["obstacles"] == [], "scripts run the check before a rollback"
         command = response.get("command", "")
         assert not command or command in response["warnings"][-1]

@@ -119,12 +119,6 @@ async def test_the_refusals_of_expel_and_of_a_plain_token_name_the_command(clust
     assert COMMAND in (await cluster.world.ask(cluster.mic, base.Verb.EXPEL, servers.Expel(server="c3")))[1]["hint"]
 
 
-async def test_a_remaining_member_of_0_8_0_prevents_the_replacement(cluster):
-    cluster.report(cluster.c2, names.Epoch(2, 1), protocol=9)
-    code, problem = await cluster.create_token()
-    assert (code, "needs version 0.9.0" in problem["detail"]) == ("refused", True)
-
-
 def reconnect_the_old_machine(cluster):
     cluster.connect(cluster.old.server_id)
 
