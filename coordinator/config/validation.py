@@ -52,7 +52,6 @@ _RULES: tuple[_Rule, ...] = (
     start_order.check,
     following_jobs.check_placement,
     standbys.check_standby_servers,
-    standbys.warn_unstated_data_need,
     application_boundaries.check_independent,
     placement.check_mics,
     placement.check_ics,

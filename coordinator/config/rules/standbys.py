@@ -1,9 +1,8 @@
 """Checks the `standby_on` parameter (rules S05 and S15). The standby's server must exist and must differ from the
-role's own server, and the role's port must be free on the standby's server. Also warns about a standby whose
-takeover depends on the release (rule S18).
+role's own server, and the role's port must be free on the standby's server.
 """
 
-from coordinator.config import expansion, references, standby
+from coordinator.config import expansion, references
 from coordinator.config.rules import rule_input
 from tiercast.api import findings
 
@@ -47,20 +46,3 @@ def _check_port_conflicts(scope: rule_input.Scope, placed: expansion.PlacedRole,
             path = rule_input.source_path_of(scope, placed, "params", ("standby_on",))
             message = f"port {port} on {placed.server} is already used by {other.name}"
             collector.error("S15", path, message, "give each role on a server its own ports")
-
-
-def warn_unstated_data_need(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn if a role does not say whether its standby needs data to take over, because releases differ in that case."""
-    if b'"standby"' not in judged.body:
-        return
-    for placed in rule_input.enabled_roles(judged):
-        params = placed.params
-        if placed.lease and not (params.get("synced") or params.get("position") or standby.declares_data(params)):
-            collector.warn(
-                "S18",
-                rule_input.source_path_of(judged, placed, "params", ("standby",)),
-                "without `stateful`, a standby that has no data takes over, except in release 0.5.0 and the "
-                "compatibility mode 0.5",
-                'add a line to `params`: `stateful: true` if the standby needs the data, or `synced: ["true"]` if the '
-                "program keeps no data",
-            )

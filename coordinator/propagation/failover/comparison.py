@@ -3,7 +3,7 @@ This module does no I/O.
 
 A server applies these rules to its own instances before it reports them, so voters of every release follow them.
 
-- If a role declares data but has no `synced` command, its standby counts as synced only once it has shown data.
+- A standby without a `synced` command never counts as synced.
 - A lease holder whose files have gone back in time starts only if no standby is ahead of it.
 """
 
@@ -31,30 +31,11 @@ class Verdict(enum.Enum):
     OUTDATED = enum.auto()
 
 
-def with_verified_sync_state(
-    own: activity.InstanceReport, holder: activity.InstanceReport | None, *, is_listed: bool
-) -> activity.InstanceReport:
-    """Return the state of a standby, which is not synced if it lacks a `synced` command and has shown no data.
-    `is_listed` says whether the record lists the standby as synced.
-    """
+def with_verified_sync_state(own: activity.InstanceReport) -> activity.InstanceReport:
+    """Return the state of a standby, which is not synced if it lacks a `synced` command."""
     if not own.unchecked or own.synced_ago_s < 0:
         return own
-    if own.position is not None and (own.position >= 0 or own.detail):
-        problem = "" if own.position > 0 else own.detail or "its position is 0"
-    elif not own.declares_data:
-        problem = ""
-    elif holder is None or holder.mode != activity.ACTIVE:
-        problem = "" if is_listed else "the active instance has not reported"
-    else:
-        problem = size_warning(own, holder)
-    return replace(own, synced_ago_s=-1.0, detail=f"it has shown no data: {problem}") if problem else own
-
-
-def size_warning(own: activity.InstanceReport, holder: activity.InstanceReport) -> str:
-    """Return why the files of a standby suggest that it lacks the active instance's data, or an empty string."""
-    # Many programs create a few files when they start, whether or not they have received anything.
-    has_files = 2 * own.size_bytes >= holder.size_bytes
-    return "" if has_files else "its files are much smaller than those of the active instance"
+    return replace(own, synced_ago_s=-1.0, detail="it has no `synced` command")
 
 
 def evaluate_regressed_holder(

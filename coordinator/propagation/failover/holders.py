@@ -110,6 +110,7 @@ def takeover_candidates(record: records.Record, view: evidence.View) -> list[sta
         if (seen := view.seen[instance]).electable
         and seen.has_data
         and seen.told.placement != activity.ABSENT
+        and (not seen.told.unchecked or seen.told.placement == activity.PLAIN)
         and instance.server not in view.departed
     ]
     return sorted(able, key=lambda instance: view.seen[instance].told.synced_ago_s < 0)

@@ -5,7 +5,7 @@ module does no I/O.
 from msgspec.structs import replace
 
 from coordinator.config import expansion, standby
-from coordinator.propagation.failover import comparison, explanations, records, succession
+from coordinator.propagation.failover import explanations, records, succession
 from coordinator.propagation.protocol import activity
 from tiercast.api import group_states
 
@@ -94,10 +94,7 @@ def _standby_problem(record: records.Record, view: succession.View, instance: st
     if seen.told.placement == activity.ABSENT:
         return f"the revision that {instance.server} runs does not include {instance.role}"
     if seen.told.unchecked:
-        problem = f"{instance} has no `synced` command, so it is not known to be replicating"
-        holder = None if record.holder is None else view.seen.get(record.holder)
-        warning = "" if holder is None else comparison.size_warning(seen.told, holder.told)
-        return f"{problem}, and {warning}" if warning else problem
+        return f"{instance} has no `synced` command, so it takes over only by force"
     if seen.cut_off:
         return f"{instance.server} cannot reach the server of the active instance"
     if instance not in record.synced and seen.told.is_synced and seen.has_data and not seen.electable:

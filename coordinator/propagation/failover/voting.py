@@ -550,9 +550,7 @@ class Participant:
         """Return the state of a local instance after comparing its data with that of the other instances."""
         record, instance = self.record, standby.Instance(self.me, instance_state.role)
         if instance != record.holder:
-            return comparison.with_verified_sync_state(
-                instance_state, self._holder_state(), is_listed=instance in record.synced
-            )
+            return comparison.with_verified_sync_state(instance_state)
         if not instance_state.setback_s:
             self._regression_since, self._is_cleared = math.inf, False
             return instance_state

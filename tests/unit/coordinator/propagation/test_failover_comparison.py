@@ -6,12 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import standby
-from coordinator.propagation.failover import comparison, coordinating, protection, records, voting
+from coordinator.propagation.failover import comparison, coordinating, holders, protection, records, voting
 from coordinator.propagation.failover.comparison import Verdict
 from coordinator.propagation.protocol import activity
 from nodeagent.roles import process_params
-from nodeagent.servershell.standbys import active_roles
-from tests.support import source_documents
 
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
 MARKER = standby.Marker("a", 3)
@@ -23,29 +21,23 @@ ACTIVE = activity.InstanceReport("r1", activity.ACTIVE, size_bytes=1000, marker=
 UNCHECKED = activity.InstanceReport("r2", activity.STANDBY, 0.5, unchecked=True)
 
 
-@pytest.mark.parametrize(
-    ("own", "holder", "is_synced"),
-    [
-        ({"position": 0, "size_bytes": 1000}, ACTIVE, False),
-        ({"position": -1, "detail": "the command failed", "size_bytes": 1000}, ACTIVE, False),
-        ({"position": 14}, ACTIVE, True),
-        ({"size_bytes": 177}, ACTIVE, False),
-        ({"size_bytes": 900}, ACTIVE, True),
-        ({"position": -1, "size_bytes": 900}, ACTIVE, True),  # an older role host measures no position
-        ({}, replace(ACTIVE, size_bytes=0), True),
-        ({"size_bytes": 900}, None, False),
-        ({"unchecked": False, "position": 0}, ACTIVE, True),
-    ],
-)
-def test_a_standby_without_the_synced_command_must_show_data(own, holder, is_synced):
-    assert (
-        comparison.with_verified_sync_state(replace(UNCHECKED, **own), holder, is_listed=False).is_synced == is_synced
-    )
+@pytest.mark.parametrize("unchecked", [True, False])
+def test_a_standby_without_the_synced_command_is_not_synced_whatever_its_data(unchecked):
+    report = replace(UNCHECKED, position=14, size_bytes=1000, unchecked=unchecked)
+    assert comparison.with_verified_sync_state(report).is_synced != unchecked
 
 
-def test_a_missing_synced_command_causes_a_warning():
+@pytest.mark.parametrize(("unchecked", "candidates"), [(True, []), (False, [R2])])
+def test_a_standby_without_the_synced_command_does_not_take_over_even_if_the_record_lists_it(unchecked, candidates):
+    report = replace(UNCHECKED, unchecked=unchecked)
+    view = participant("n1", "n2", report).view(0.0)
+    view = replace(view, seen={R2: replace(view.seen[R2], electable=True)})
+    assert holders.takeover_candidates(RECORD, view) == candidates
+
+
+def test_a_missing_synced_command_rejects_a_change():
     params = process_params.ProcessParams(command=("/bin/run",), standby=("/bin/follow",))
-    assert [warning.path for warning in process_params.find_warnings(params)] == [("standby",)]
+    assert [(one.path, one.rejects_change) for one in process_params.find_warnings(params)] == [(("standby",), True)]
     assert not process_params.find_warnings(replace(params, synced=("true",)))
 
 
@@ -108,30 +100,3 @@ def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
     machine.receive("n1", 1, machine.message("n1", 1, 0.0), activity.Answer(0.0, (), reports=records.encode(())), 0.0)
     voter = machine.participants[RECORD.name]
     assert [voter.view(now).unwritable for now in (1.0, 60.0)] == [{"n1"}, set()]
-
-
-@pytest.mark.parametrize(
-    ("params", "takes_over"),
-    [
-        ({}, True),
-        ({"standby": ["forward", "{active}"]}, True),
-        ({"standby": ["follow", "{active}"], "promote": ["promote"]}, False),
-        ({"stateful": True}, False),
-        ({"data_directory": "{state}"}, False),
-    ],
-)
-def test_the_size_of_files_holds_a_standby_back_only_if_the_role_declares_data(params, takes_over):
-    role = source_documents.roles()["b001-pg"]
-    storage = active_roles.data_settings(replace(role, params={"standby": ["wait"], **params}), expects_files=False)
-    reported = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced == takes_over
-    one = participant("n1", "n2", reported)
-    one.observe(one.orders(0.0), (ACTIVE,), 0.0)
-    assert "much smaller" in protection.describe(RECORD, one.view(0.0), "north").reason
-
-
-def test_in_mode_0_5_the_size_of_files_holds_every_unchecked_standby_back():
-    role = replace(source_documents.roles()["b001-pg"], params={"standby": ["wait"]})
-    storage = active_roles.data_settings(role, expects_files=False, is_mode_0_5=True)
-    reported = replace(UNCHECKED, declares_data=storage.declares_data)
-    assert not comparison.with_verified_sync_state(reported, ACTIVE, is_listed=False).is_synced
