@@ -1,7 +1,7 @@
 """Finds and kills all processes that were started for a directory, so that the demo leaves nothing running.
 
-A process counts if its environment, command line or working directory mentions the directory. This also finds
-orphaned child processes, because they inherit their parent's environment and working directory.
+A process counts if its environment, command line or working directory mentions the directory. A user's program may
+mention it too, so in a claimed directory, a process must also have inherited this process's mark.
 """
 
 import contextlib
@@ -11,18 +11,29 @@ import signal
 import time
 
 from bench.demo import observe
+from coordinator.cli.commands.keys import watchdog
 from coordinator.host import procfs
 
 GONE_S = 60.0  # a process that waits for a busy disk dies after that
 POLL_S = 0.01
+_MARK = watchdog.new_mark()
+_claimed: set[pathlib.Path] = set()
+
+
+def claim(directory: pathlib.Path) -> None:
+    """From now on, count only those processes for `directory` that this process starts, directly or not."""
+    watchdog.mark_process(_MARK)
+    _claimed.add(directory)
 
 
 def belonging(directory: pathlib.Path) -> list[observe.Process]:
-    """Return all other processes whose environment, command line or working directory mentions `directory`."""
+    """Return all other processes that count for `directory`."""
+    is_claimed = not _claimed.isdisjoint((directory, *directory.parents))
     return [
         observe.Process(stat.pid, stat.start_ticks)
         for stat in procfs.processes()
         if stat.pid != os.getpid() and _mentions(stat.pid, os.fsencode(directory))
+        if not is_claimed or watchdog.has_mark(stat.pid, _MARK)
     ]
 
 

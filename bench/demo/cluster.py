@@ -1,7 +1,7 @@
 """Runs server agents as processes under one temporary directory, and controls them with the real command line.
 
 Every process of the demo mentions the temporary directory in its environment, command line or working directory.
-`World.end` finds and kills the processes by that path before it removes the directory.
+`World.end` kills those of them that this process has started, directly or not, before it removes the directory.
 """
 
 import contextlib
@@ -61,6 +61,7 @@ class World:
         # The example's programs run `tiercast` and `python3`, which may be available only in these folders.
         folders = dict.fromkeys(str(pathlib.Path(path).parent) for path in (command(), sys.executable))
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
+        cleanup.claim(self.root)
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
         self.helpers: list[subprocess.Popen[bytes]] = []

@@ -84,8 +84,11 @@ def test_the_demo_shows_every_step_prints_the_commands_and_stops_cleanly(tempora
     )
     assert looked.returncode == 0, looked.stderr
     assert "converged" in looked.stdout
-    running.send_signal(signal.SIGINT)
-    out, _ = running.communicate(timeout=ENDS_S)
+    with subprocess.Popen(["sleep", "600"], env=environment) as users_own:
+        running.send_signal(signal.SIGINT)
+        out, _ = running.communicate(timeout=ENDS_S)
+        users_own.terminate()
+    assert users_own.returncode == -signal.SIGTERM
     assert running.returncode == 0, out
     assert CLOSING.fullmatch(out.splitlines()[-1]), out
 
