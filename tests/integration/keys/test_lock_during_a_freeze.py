@@ -1,4 +1,4 @@
-"""`kv lock` and the Python client against a real server that freezes."""
+"""`kv lock` and the Python client against a real server, when one of them freezes or dies."""
 
 import os
 import pathlib
@@ -77,6 +77,18 @@ def test_a_command_survives_a_freeze_of_half_its_ttl_and_is_dead_before_the_next
     server.freeze(12)
     assert procfs.stat(pid) is None
     assert (holders[2].wait(), waiter.wait()) == (4, 0)
+
+
+@pytest.mark.parametrize("is_nested", [False, True], ids=["one lock", "nested locks"])
+def test_a_killed_lock_leaves_no_process_of_its_job(server, is_nested):
+    inner = f"{installation.command()} kv lock inner --" if is_nested else ""
+    holder = server.lock("job", f"{inner} sh -c 'setsid env -i sleep 600 & echo $$ $!; wait'; true")
+    pids = [int(word) for word in holder.stdout.readline().split()]
+    assert len(pids) == 2
+    holder.kill()
+    waiter = server.lock("job", "true")
+    assert waiter.wait() == 0
+    assert not [stat for stat in map(procfs.stat, pids) if stat is not None and stat.is_running]
 
 
 def test_the_first_calls_of_the_client_import_nothing(server):

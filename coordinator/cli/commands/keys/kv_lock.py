@@ -4,7 +4,7 @@ Each client that wants the lock writes a key with a lease below the lock's name.
 holds the lock. `etcdctl lock` and etcd's client libraries use the same scheme, so they share the locks with this
 command.
 
-Unless the `tiercast` process itself dies, two guarantees hold:
+Two guarantees hold, even if the `tiercast` process is killed (see `watchdog`):
 
 - The user's command and its descendants exit before the lease can expire.
 - The lock is released only after the command and its descendants have exited.
@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import click
 
 from coordinator.cli import options, session
-from coordinator.cli.commands.keys import kv_programs, user_command
+from coordinator.cli.commands.keys import kv_programs, user_command, watchdog
 from tiercast import errors, leases, transport
 from tiercast.api import kv
 from tiercast.common import wording
@@ -148,21 +148,21 @@ def lock(key: str, ttl: float, timeout: float | None, limit: int = 1) -> int:
     exits on its own, the daemon keeps running without the lock.
 
     If the lock cannot be renewed, COMMAND is stopped before another caller can get the lock. COMMAND receives
-    SIGTERM and then SIGKILL, and `tiercast kv lock` exits with code 4. The environment of COMMAND contains
-    TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. Without --limit, the revision is greater for each new holder.
-    `tiercast kv lock` and `etcdctl lock` share the same locks.
+    SIGTERM and then SIGKILL, and `tiercast kv lock` exits with code 4. If `tiercast kv lock` is killed, so is COMMAND
+    with its descendants. The environment of COMMAND contains TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. Without
+    --limit, the revision is greater for each new holder. `tiercast kv lock` and `etcdctl lock` share the same locks.
     """
     console = session.current()
     if not key.strip("/"):
         raise errors.UsageError("no key was specified")
     check_ttl(ttl)
     held = _Lock(console, key, ttl, timeout, limit)
-    with kv_programs.printing_client_log(console):
+    with kv_programs.printing_client_log(console), watchdog.kill_marked_on_death() as mark:
         try:
             with kv_programs.exit_on_signals():
                 lease = held.wait()
             variables = {"TIERCAST_LOCK_KEY": held.key, "TIERCAST_LOCK_REVISION": str(held.revision)}
-            return run_with_lease(console, lease, f"the lock {held.shown}", variables).code
+            return run_with_lease(console, lease, f"the lock {held.shown}", variables, mark=mark).code
         finally:
             held.release()
 
@@ -193,21 +193,20 @@ class CommandResult(NamedTuple):
     may_have_quit: bool = False
 
 
-def run_with_lease(  # noqa: PLR0913 those of `user_command.start`
+def run_with_lease(
     console: session.Session,
     lease: leases.Lease,
     held: str,
     variables: Mapping[str, str],
     stdin: int | None = None,
     *,
-    is_tied: bool = False,
-    mark: int = 0,
+    mark: int,
 ) -> CommandResult:
     """Run the user's command while the lease lasts. Raises `ConflictError` if the command had to be stopped. `held`
-    names what the lease protects. For `is_tied` and `mark`, see `user_command.start`.
+    names what the lease protects. `mark` comes from `watchdog.kill_marked_on_death`.
     """
     environment = {**console.environment, **variables}
-    starting = user_command.start(kv_programs.program(), environment, stdin, is_tied=is_tied, mark=mark)
+    starting = user_command.start(kv_programs.program(), environment, stdin, is_tied=True, mark=mark)
     with kv_programs.start_forwarding_signals(starting, terminal=console.terminal) as (command, signals):
         command.leaves_background = bool(console.mode)
         code, reason = _supervise(command, lease)

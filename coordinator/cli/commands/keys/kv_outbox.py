@@ -234,6 +234,5 @@ def _process(
             f"the claim on {wording.escape_line_breaks(item.name)}",
             variables,
             value.fileno(),
-            is_tied=True,
             mark=mark,
         )
