@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import core_params, expansion, topology
+from coordinator.config import core_params, expansion, references, standby, topology
 
 Places = Mapping[names.ServerName, names.SiteName]
 
@@ -106,17 +106,27 @@ def moved_between(
             yield roles[name], after.roles[name]
 
 
-def is_stateful(rule_input: ChangeRuleInput, placed: expansion.PlacedRole) -> bool:
+def is_stateful(catalogue: role.Catalogue, placed: expansion.PlacedRole) -> bool:
     """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
-    role_type = rule_input.catalogue.get(placed.type)
+    if placed.type in references.PROGRAMS:
+        return standby.declares_data(placed.params)
+    role_type = catalogue.get(placed.type)
     if role_type is None:
         return placed.params.get("stateful") is True
     try:
         return role_type.stateful(role_type.read(placed.params))
     except msgspec.ValidationError:
         return True
+
+
+def needs_its_data(catalogue: role.Catalogue, old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
+    """Return whether a role must not move without its data. If only its `data_directory` has made a program stateful,
+    the move itself may say `stateful: false`.
+    """
+    is_implied = old.type == references.PROCESS and standby.implies_data(old.params)
+    return is_stateful(catalogue, old) and not (is_implied and new.params.get("stateful") is False)
 
 
 def is_replaced_in_place(rule_input: ChangeRuleInput, new: expansion.PlacedRole) -> bool:

@@ -23,6 +23,7 @@ from coordinator.config import (
     model,
     references,
     secret_references,
+    standby,
     topology,
 )
 
@@ -75,7 +76,7 @@ class Resolution(msgspec.Struct, frozen=True):
 
 def is_stateful(placed: _Role) -> bool:
     """Return whether a program is declared to keep data."""
-    return placed.type in references.PROGRAMS and (placed.params.get("stateful") is True or "standby" in placed.params)
+    return placed.type in references.PROGRAMS and standby.declares_data(placed.params)
 
 
 def carry_over_identities(

@@ -14,7 +14,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import model
 
-_SEEN = ("port", "stateful", "standby", "standby_on", "identity", "group_identity")
+_SEEN = ("port", "stateful", "data_directory", "standby", "standby_on", "identity", "group_identity")
 """The role parameters that affect the change rules. They determine the port on which a server's parent listens, and
 which data a role keeps.
 """

@@ -98,11 +98,13 @@ def groups_by_identity(expanded: expansion.Expanded) -> Mapping[str, StandbyGrou
 
 
 def declares_data(params: expansion.Params) -> bool:
-    """Return whether a role is stateful, names its data directory, or has a standby that is a replica. A replica
-    follows the active instance until it is promoted. The parameters need not be valid.
-    """
-    is_replica = bool(params.get("promote")) and "{active}" in str(params.get("standby"))
-    return bool(params.get("stateful") or params.get("data_directory")) or is_replica
+    """Return whether a program is stateful. The parameters need not be valid."""
+    return "standby" in params or params.get("stateful") is True or implies_data(params)
+
+
+def implies_data(params: expansion.Params) -> bool:
+    """Return whether a program is stateful only because it has a `data_directory`."""
+    return "data_directory" in params and "stateful" not in params and "standby" not in params
 
 
 def group_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> StandbyGroup | None:

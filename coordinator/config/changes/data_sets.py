@@ -207,7 +207,7 @@ def _distinct_by_params(roles: Iterable[_Role]) -> Iterable[_Role]:
 def _has_data(rule_input: document_pair.ChangeRuleInput, placed: _Role) -> bool:
     if placed.type in references.PROGRAMS:
         return identities.is_stateful(placed)
-    return placed.type not in model.CORE_TYPES and document_pair.is_stateful(rule_input, placed)
+    return placed.type not in model.CORE_TYPES and document_pair.is_stateful(rule_input.catalogue, placed)
 
 
 def _duplicate_identity_obstacles(new: expansion.Expanded) -> Iterator[_Obstacle]:

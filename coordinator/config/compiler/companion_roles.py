@@ -9,7 +9,7 @@ import collections
 from collections.abc import Iterable, Mapping, Sequence
 
 from coordinator import names
-from coordinator.config import expansion, grants, identities, model
+from coordinator.config import expansion, grants, identities, model, standby
 from coordinator.config.compiler import counted_roles, grant_checks, layout, role_templates, source
 from coordinator.support import role_copies
 from tiercast.api import findings
@@ -96,7 +96,7 @@ def check_standbys(
         elif own.group and own.group == anchor.group and "standby" in own.params and "standby" in anchor.params:
             message = f"{template} would join the standby group of {role.anchor.key}, on the same servers"
             hint = "give the template its own `group`, or do not let it extend a template with `standby`"
-        elif role.anchor.follows_labels and identities.is_stateful(own):
+        elif role.anchor.follows_labels and identities.is_stateful(own) and not standby.implies_data(own.params):
             message = (
                 f"{template} is stateful, so it cannot run with {role.anchor.key}, whose servers are selected by label"
             )

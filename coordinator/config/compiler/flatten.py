@@ -29,6 +29,7 @@ from coordinator.config import (
     references,
     second_schema,
     site_heartbeat,
+    standby,
 )
 from coordinator.config.compiler import (
     application_sources,
@@ -198,6 +199,7 @@ class _Flattener:
             self._record_omitted_roles()
             self._usage.warn(self._source, generated, self._shared.collector)
             companion_roles.check_standbys(document, self._source, generated, self._shared.collector)
+            _check_data_stays_in_place(document, generated, self._shared.collector)
             if self._source.grants:
                 grant_checks.Checker(document, self._shared, self._origins, self._catalogue).check()
                 document = grant_checks.force_no_new_privileges(document, self._source.grants)
@@ -588,3 +590,18 @@ def _size(value: object) -> int:
     if isinstance(value, dict):
         return sum(len(key) + _size(item) for key, item in value.items()) + 2
     return 1
+
+
+def _check_data_stays_in_place(flat: model.Document, generated: layout.Layout, collector: findings.Findings) -> None:
+    """Check that no label selects the server of a program that is stateful because of its `data_directory`."""
+    selected = [role for role in generated.roles.values() if (role.anchor or role.definition).follows_labels]
+    roles = expansion.expand(flat, referring=False).roles if selected else {}
+    for role in selected:
+        placed = roles[names.RoleName(role.name)]
+        if placed.enabled and placed.type == references.PROCESS and standby.implies_data(placed.params):
+            message = "a role with `data_directory` is stateful, so a label must not select its servers"
+            hint = "place the role in `structure`, or set `stateful: false` if its data may stay behind"
+            path = (role.anchor or role.definition).path("run_on")
+            collector.add(
+                findings.Finding("S05", findings.IF_CHANGED, path, message, hint), values.error_subject_of(role)
+            )

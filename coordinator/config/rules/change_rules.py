@@ -23,6 +23,7 @@ from coordinator.config import (
     networks,
     old_addresses,
     references,
+    standby,
     taken_addresses,
 )
 from tiercast.common import wording
@@ -192,7 +193,7 @@ def _old_addresses(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
 
 def _stateful_moves(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstacle]:
     for old, new in document_pair.moved_roles(rule_input):
-        if old.type == core_params.MIC or not document_pair.is_stateful(rule_input, old):
+        if old.type == core_params.MIC or not document_pair.needs_its_data(rule_input.catalogue, old, new):
             continue
         if document_pair.is_replaced_in_place(rule_input, new) or document_pair.moves_to_standby(old, new):
             continue
@@ -216,6 +217,8 @@ def _stateful_moves(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obsta
                 "it with its data"
             )
             steps = (advice, f"or {steps[0]}", *steps[1:])
+            if standby.implies_data(old.params):
+                steps += ("or set `stateful: false` if the data may stay behind",)
         yield Obstacle("D4", old.name, message, steps)
 
 
@@ -368,7 +371,7 @@ def _may_run_twice(rule_input: document_pair.ChangeRuleInput) -> Iterator[Obstac
             f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until "
             f"{old.server} reconnects",
             steps,
-            forbids=document_pair.is_stateful(rule_input, old),
+            forbids=document_pair.needs_its_data(rule_input.catalogue, old, new),
         )
 
 
