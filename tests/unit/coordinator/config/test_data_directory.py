@@ -43,10 +43,10 @@ def test_an_older_revision_that_differs_in_the_data_directory_is_planned_separat
 
 
 def test_a_label_must_not_select_the_server_of_a_new_program_with_data():
-    result = read("", DATA, run_on={"labels": {"db": "n1"}})
+    result = read("", DATA, run_on={"server_labels": {"db": "n1"}})
 
     def severities(*accepted):
         return [one.severity for one in altered.judge(result.findings, result.document, accepted) if one.rule == "S05"]
 
     assert (severities(), severities(result.document)) == (["error"], ["warning"])
-    assert not read("", DATA | {"stateful": False}, run_on={"labels": {"db": "n1"}}).findings
+    assert not read("", DATA | {"stateful": False}, run_on={"server_labels": {"db": "n1"}}).findings
