@@ -60,10 +60,11 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             and not any(_wider(one, line) for one in now)
             and not _is_member_of_union(line, now)
             and not _is_now_optional(line, now)
+            and not _is_now_any_text(line, now)
         ):
             yield f"released line is missing or changed: {line}"
     for line in now:
-        if line in before:
+        if line in before or line.replace(": str, required", ": enum, required") in before:
             continue
         path, _, text = line.partition(": ")
         parent = _LAST_FIELD.sub("", path) or type_lines.ROOT
@@ -79,6 +80,12 @@ def _is_member_of_union(line: str, now: list[str]) -> bool:
     path, _, text = line.partition(": ")
     kind, comma, default = text.partition(", ")
     return f"{path}: union{comma}{default}" in now and f"{path}<{kind}>: {kind}" in now
+
+
+def _is_now_any_text(line: str, now: list[str]) -> bool:
+    """Whether a released enumeration, or one of its values, belongs to a field that now accepts every text."""
+    path = re.split(r": enum, required$| = '", line)[0]
+    return f"{path}: str, required" in now
 
 
 def _is_now_optional(line: str, now: list[str]) -> bool:

@@ -16,6 +16,8 @@ from tests.support import released_program
 PUBLIC_MODULES = ("tiercast", "tiercast.aio", "tiercast.testing", "coordinator.role", "nodeagent.testing")
 WITH_PRIVATE_CONSTRUCTOR = ("tiercast:Settings",)
 """Exported classes whose instances a program only receives."""
+CHANGED = {"coordinator.role:RoleType": "newer="}
+"""The parameters that were removed on purpose, together with their attributes. CHANGELOG.md has the upgrade steps."""
 
 
 def find(place: str, default: object = None) -> object:
@@ -35,10 +37,14 @@ def documented() -> list[str]:
 def is_kept(line: str) -> bool:
     """Return whether a name can be imported, and still accepts every call that its signature in `line` allowed."""
     place, is_callable, released = line.removesuffix(")").partition("(")
+    owner, _, attribute = place.rpartition(".")
+    if CHANGED.get(owner) == f"{attribute}=":
+        return True
+    kept = [parameter for parameter in released.split() if parameter != CHANGED.get(place)]
     absent = object()  # an attribute may have the value None
     found = find(place, absent)
     has_signature = is_callable and place not in WITH_PRIVATE_CONSTRUCTOR
-    return found is not absent and (not has_signature or signatures.binds(found, released.split()))
+    return found is not absent and (not has_signature or signatures.binds(found, kept))
 
 
 def _freeze(commit: str) -> None:

@@ -9,11 +9,20 @@ CONSTRUCTED = {
     "Report", "AppliedHot", "RestartNeeded", "Refused", "RoleRefusedError", "RoleType", "Params", "Command",
 }  # fmt: skip
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
+ON_PURPOSE = {
+    "coordinator.role.RoleType: the field newer is removed",
+    "coordinator.role.RoleType: the order of its fields is another",
+}
+"""The differences from the previous release for which CHANGELOG.md has an upgrade step."""
 Surface = Mapping[str, Any]
 
 
 def differences(old: Surface, new: Surface) -> Iterator[str]:
-    """One sentence for each change that breaks a caller of `old`."""
+    """One sentence for each change that breaks a caller of `old`, unless the change is intended."""
+    return (line for line in _differences(old, new) if line not in ON_PURPOSE)
+
+
+def _differences(old: Surface, new: Surface) -> Iterator[str]:
     yield from _commands(old["commands"], new["commands"], "tiercast")
     yield from _Schemas(old["openapi"], new["openapi"]).paths()
     yield from _Schemas(old["document"], new["document"]).definitions()

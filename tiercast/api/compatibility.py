@@ -4,7 +4,8 @@ from typing import Literal
 
 import msgspec
 
-Release = Literal["0.12.0"]
+PREVIOUS_RELEASE = "0.12.0"
+"""The only release to which a system can go back."""
 
 
 class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -26,7 +27,7 @@ class CompatibilitySet(msgspec.Struct, frozen=True):
 
 
 class CheckDowngrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    release: Release
+    release: str
 
 
 class Obstacle(msgspec.Struct, frozen=True):

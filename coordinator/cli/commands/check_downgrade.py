@@ -1,7 +1,5 @@
 """Defines `tiercast check-downgrade`, which lists what stands in the way of a downgrade."""
 
-import typing
-
 import click
 
 from coordinator.cli import exits, options, session
@@ -9,11 +7,9 @@ from coordinator.cli.output import printing
 from tiercast.api import compatibility
 from tiercast.connection import api_client
 
-_RELEASES = typing.get_args(compatibility.Release)
-
 
 @click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.12.0"))
-@click.argument("release", type=click.Choice(_RELEASES))
+@click.argument("release", type=click.Choice([compatibility.PREVIOUS_RELEASE]))
 @options.system
 @printing.output_option("table", "json", "yaml")
 def check_downgrade(release: str, form: str) -> int:

@@ -17,6 +17,7 @@ from coordinator.mic.rollout.planning import guards
 from coordinator.mic.state import membership
 from coordinator.propagation import convergence
 from coordinator.store import commands
+from tiercast import errors
 from tiercast.api import compatibility
 from tiercast.common import wording
 
@@ -26,8 +27,12 @@ Obstacle = compatibility.Obstacle
 async def find_obstacles(
     ctx: context.RequestContext, _caller: context.Caller, request: compatibility.CheckDowngrade
 ) -> compatibility.Downgrade:
-    """Return the obstacles to a downgrade, and what would merely stop working."""
-    protocol = max(number for number, release in features.RELEASES.items() if release == request.release)
+    """Return the obstacles to a downgrade, and what would merely stop working. Raises `UsageError` for any release but
+    the previous one.
+    """
+    if request.release != compatibility.PREVIOUS_RELEASE:
+        raise errors.UsageError(f"the only release to which a system can go back is {compatibility.PREVIOUS_RELEASE}")
+    protocol = min(features.RELEASES)
     obstacles = [
         *_unfinished_work_obstacles(ctx),
         *[one async for one in unreadable_data(ctx, protocol, commands.LEVEL)],

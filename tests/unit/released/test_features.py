@@ -1,7 +1,6 @@
 """Every document key and role parameter that the previous release lacks has a row in `coordinator.features`."""
 
 import re
-import typing
 
 import pytest
 
@@ -26,7 +25,7 @@ def paths(lines):
 
 
 def test_a_downgrade_to_the_previous_release_can_be_checked():
-    assert typing.get_args(compatibility.Release) == (releases.PREVIOUS.version,)
+    assert compatibility.PREVIOUS_RELEASE == releases.PREVIOUS.version == features.RELEASES[min(features.RELEASES)]
 
 
 def test_the_newest_protocol_belongs_to_this_version():

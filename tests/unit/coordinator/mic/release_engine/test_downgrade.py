@@ -38,6 +38,12 @@ async def test_a_new_key_is_an_obstacle_until_no_server_can_have_it_any_more():
     assert await obstacles(chain) == []
 
 
+async def test_only_the_previous_release_can_be_checked():
+    chain = await branches.Chain().open()
+    code, response = await chain.ask(base.Verb.DOWNGRADE, compatibility.CheckDowngrade(release="0.11.0"))
+    assert (code, releases.PREVIOUS.version in response["detail"]) == ("usage", True)
+
+
 async def test_a_rollout_in_progress_is_an_obstacle():
     chain = await branches.Chain().open()
     await chain.apply(branches.document("v2"), stages=("1", "rest"))
