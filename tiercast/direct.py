@@ -228,7 +228,7 @@ class Channel:
         except errors.TiercastError as error:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
-            endpoints = ()  # an older system, or an error that the caller's own request will report
+            endpoints = ()  # the caller's own request will report the error
         if self._is_active and self._client.addresses.announced:
             self._plan_refresh(0)
         usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]

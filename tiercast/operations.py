@@ -1,6 +1,5 @@
 """The calls of `tiercast.Client` and `tiercast.aio.Client`, written once for both. `Client` documents them."""
 
-import contextlib
 import os
 import pathlib
 import time
@@ -71,16 +70,7 @@ async def put(
     if ttl is not None:
         transactions.check_value_size(value)
         expiring = transactions.request((), [transactions.Put(key, value, lease, ttl)], ())
-        # A server before 0.8.0 rejects the TTL, and gets a separate lease. A real mistake is rejected again below.
-        with contextlib.suppress(errors.UsageError):
-            return (await _commit(api, expiring)).revision
-        lease = (await api.submit(f"{key_requests.KV}/leases", {"ttl_s": ttl})).as_(kv.Lease).lease
-        try:
-            return await put(api, key, value, lease=lease)
-        except errors.UsageError:
-            with contextlib.suppress(errors.TiercastError):  # the lease expires anyway
-                await api.once().submit(f"{key_requests.KV}/leases/{lease}/revoke")
-            raise
+        return (await _commit(api, expiring)).revision
     with sessions.Call() as call:
 
         def to_ask() -> api_client.Ask:
@@ -170,7 +160,7 @@ async def apply(
     stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
     request: dict[str, object] = {"source": source, "message": message, "if_revision": if_revision}
     request |= (own := _limited_to(application))
-    if stages:  # an older coordinator rejects fields that it does not know
+    if stages:
         request["stages"] = stages
     if steps is not None:
         return (await api.submit(path, request | {"steps": steps})).as_(base.Applied)

@@ -10,7 +10,7 @@ from typing import Self
 import msgspec
 
 from tiercast import errors, leases, transactions, transport
-from tiercast.api import kv, unsupported
+from tiercast.api import kv
 from tiercast.connection import api_client, key_requests
 from tiercast.connection.portable import ownership, runtimes, threads
 
@@ -89,12 +89,7 @@ class Registration:
         operations = (transactions.Put(self.key, self._value, lease), transactions.Get(self.key))
         plain = transactions.request((), operations, ())
         marked = (msgspec.structs.replace(plain.success[0], registration=True), *plain.success[1:])
-        try:
-            return await api.submit(path, msgspec.structs.replace(plain, success=marked))
-        except errors.UsageError as error:
-            if unsupported.parse_error_detail(error.message) is None:
-                raise
-        return await api.submit(path, plain)  # a system before 0.8.0 knows neither the mark nor histories
+        return await api.submit(path, msgspec.structs.replace(plain, success=marked))
 
     def _maintain(self, ended: threading.Event) -> None:
         api, last_error = self._api.on(runtimes.BLOCKING).once(self._ttl_s), ""

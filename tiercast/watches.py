@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from tiercast import direct, direct_connection, direct_requests, errors, items, operations, transactions, transport
 from tiercast.api import kv
-from tiercast.connection import api_client, key_requests
+from tiercast.connection import api_client
 
 RESUME_S = 120.0  # the coordinator counts the streams of a broken connection for up to 85 s
 RESUME_PAUSE_S = 2.0  # so that thousands of refused watches stay below the token's rate limit
@@ -132,7 +132,7 @@ class Watch:
                 self._needs_active = True
                 return None
             elif not transport.is_temporary(error):
-                raise key_requests.explain_watch_error(transport.to_typed_error(error)) from None
+                raise transport.to_typed_error(error) from None
             await api.pause()
             return None
         if not response.more:

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from coordinator.cli import application_filter, completion, exits, options, session
+from coordinator.cli import completion, exits, options, session
 from coordinator.cli.output import condition_text
 from coordinator.config import model, selection
 from coordinator.host import own_packages
@@ -99,9 +99,7 @@ def fetch_all_pages(
     entries: list[Any] = []
     while True:
         encoded = urllib.parse.urlencode({key: value for key, value in query.items() if value})
-        with application_filter.explain_rejection():
-            page = client.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?{encoded}")).as_(dict[str, Any])
-        application_filter.require_confirmed(selector.application, page.get("application"))
+        page = client.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?{encoded}")).as_(dict[str, Any])
         entries += page[kind]
         query["after"] = str(page.pop("next", ""))
         if not query["after"]:
@@ -283,7 +281,6 @@ class SkippedRoles:
         self, client: api_client.Client, wanted: Sequence[Target], selector: selection.Selector
     ) -> list[Target]:
         """Return the roles in `wanted` whose servers are connected, and record the remaining roles as skipped."""
-        # Coordinators of older releases accept only `site` for the list of servers.
         for server in servers(client, selection.Selector(site=selector.site)):
             if not server.linked:
                 self._states[server.server] = _offline_state(server)

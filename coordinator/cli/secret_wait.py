@@ -28,12 +28,7 @@ def await_programs(
     """Wait for these versions of secrets until a monotonic time, print the result, and return the exit code. `before`
     has the programs at the time of the change.
     """
-    if before is None:
-        console.message(
-            "error: the new value is stored, but this coordinator is too old to know which programs have it"
-        )
-        return exits.Exit.TIMED_OUT
-    poller, uses = polling.Poller(console, console.client(), is_quiet=True), before.uses
+    poller, uses = polling.Poller(console, console.client(), is_quiet=True), before.uses if before else ()
     reporting: set[str] = set()
     while True:
         reporting |= {use.program for use in uses if use.version}

@@ -35,20 +35,6 @@ class Condition(NamedTuple):
 WELL = Condition(HEALTHY, CURRENT, ONLINE)
 PLANNED = Condition(UNKNOWN, UNKNOWN, NOT_INSTALLED)
 
-_BY_STATE = {
-    **dict.fromkeys(("converged", "ready"), WELL),
-    **dict.fromkeys(("failed", "refused"), Condition(FAILED, UNKNOWN, ONLINE)),
-    **dict.fromkeys(("degraded", "stale", "reverted"), Condition(DEGRADED, UNKNOWN, ONLINE)),
-    **dict.fromkeys(("applying", "leaving", "progressing"), Condition(UNKNOWN, CHANGING, ONLINE)),
-    **dict.fromkeys(("pending", "unknown", "lost", "stranded"), Condition(UNKNOWN, UNKNOWN, OFFLINE)),
-    "held": Condition(HEALTHY, SCHEDULED, ONLINE),
-}
-
-
-def from_state(state: str) -> Condition:
-    """Return the facts that a state implies. A coordinator before 0.5.0 reports only the state."""
-    return _BY_STATE.get(state, Condition(UNKNOWN, UNKNOWN, UNKNOWN))
-
 
 def combine_for_site(servers: Collection[Condition]) -> Condition:
     """Combine the conditions of a site's servers. Servers that are not installed have no effect on the result."""

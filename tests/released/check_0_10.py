@@ -53,14 +53,13 @@ def _has_ended_histories(check: fixture.Check) -> bool:
 
 
 def _expect_settings(check: fixture.Check, **options: str) -> None:
-    """Both clients read the recorded values with their types. With `secrets`, they use the token of the shop."""
+    """The client reads the recorded values with their types. With `secrets`, it uses the token of the shop."""
     expected, token = check.manifest["settings"], ""
     if "secrets" in options:
         expected = expected | {"db": expected["db"] | {"password": check.manifest["password"]}}
         token = _get_token(check, "shop")
-    words = (APPLICATION, json.dumps(options))
-    for client, seen in check_0_8.run_with_both_clients(check.system, releases.V0_10, *words, token=token).items():
-        _expect_exactly(check, expected, seen, f"the settings of the {client} client with {options}")
+    seen = check_0_8.run_with_client(check.system, APPLICATION, json.dumps(options), token=token)
+    _expect_exactly(check, expected, seen, f"the settings with {options}")
 
 
 def _read_local_variables(running: system.System, *options: str) -> list[str]:
@@ -243,10 +242,9 @@ def finish_releases(check: fixture.Check) -> None:
 
 
 def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.10.0, both with the released client and with the current one."""
+    """A program sees what it saw with 0.10.0."""
     program = shutil.copyfile(APPLICATION, check.system.root / "application.py")  # `kv readers` shows the file's name
-    for client, seen in check_0_8.run_with_both_clients(check.system, releases.V0_10, program).items():
-        check.same(check.manifest["application"], seen, f"with the {client} client")
+    check.same(check.manifest["application"], check_0_8.run_with_client(check.system, program), "what the program sees")
 
 
 _STEPS = {

@@ -87,10 +87,8 @@ def keep_problems_open(check: fixture.Check) -> None:
 
 
 def _expect_settings(check: fixture.Check, expected: Any, token: str = "", **options: str) -> None:
-    words = (check_0_10.APPLICATION, json.dumps(options))
-    for client, seen in check_0_8.run_with_both_clients(check.system, releases.V0_11, *words, token=token).items():
-        texts = (json.dumps(one, sort_keys=True) for one in (expected, seen))
-        check.same(*texts, f"the settings of the {client} client with {options}")
+    seen = check_0_8.run_with_client(check.system, check_0_10.APPLICATION, json.dumps(options), token=token)
+    check.same(*(json.dumps(one, sort_keys=True) for one in (expected, seen)), f"the settings with {options}")
 
 
 def start_from_caches(check: fixture.Check) -> None:
@@ -151,10 +149,9 @@ def revert_sections(check: fixture.Check) -> None:
 # --- pilot ------------------------------------------------------------------------------------------------------------
 
 
-def _give_python(check: fixture.Check, *, is_released: bool) -> None:
+def _give_python(check: fixture.Check) -> None:
     """The role `pay` finds its Python through a script, so that the document has no path of a machine."""
-    python = system.python_of(check.system.program_of())
-    words = ["env", f"PYTHONPATH={check.system.root / 'packages'}", python, "-SP"] if is_released else [python, "-P"]
+    words = [system.python_of(check.system.program_of()), "-P"]
     (check.system.root / "python").write_text(f'exec {shlex.join(words)} "$@"\n', encoding="utf-8")
 
 
@@ -168,15 +165,13 @@ def _read_change(check: fixture.Check, prefix: str) -> Any:
 
 def start_with_saved_values(check: fixture.Check) -> None:
     """Without a coordinator, the pilot runs the staged values, and roles that reject their keys run the saved ones."""
-    check_0_8.run_with_both_clients(check.system, releases.V0_11, "-c", "print(0)")  # unpacks the released client
-    _give_python(check, is_released=True)
+    _give_python(check)
     check_0_9.start(check, "n1")
     _await_last_start(check, "pay", "1 with an error")
     _await_last_start(check, "sign", "1")
     tried = list(dict.fromkeys(check_0_3.new_lives(check, "sign")))  # a failed program may get a second attempt
     check.same(["13", "1"], tried, "the sizes that sign has tried")
     check.system.kill("n1")
-    _give_python(check, is_released=False)
     check_0_9.start(check, "n1", "s1")
     _await_value(check, ["1 with an error"] * 2, lambda: check_0_3.new_lives(check, "pay"), "each start of pay")
     for role, size in {"ntill": "2", "still": "1", "nmenu": "1", "sign": "1"}.items():
@@ -226,9 +221,9 @@ def take_restored_change_back(check: fixture.Check) -> None:
 
 
 def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.11.0, both with the released client and with the current one."""
-    for client, seen in check_0_8.run_with_both_clients(check.system, releases.V0_11, APPLICATION).items():
-        check.same(check.manifest["application"], seen, f"with the {client} client")
+    """A program sees what it saw with 0.11.0."""
+    seen = check_0_8.run_with_client(check.system, APPLICATION)
+    check.same(check.manifest["application"], seen, "what the program sees")
 
 
 _STORED = (check_0_4.history, check_0_1.keys, compare_histories, keep_problems_open)

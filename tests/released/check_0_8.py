@@ -14,7 +14,6 @@ import os
 import pathlib
 import subprocess
 import time
-import zipfile
 from collections.abc import Iterator
 from typing import Any
 
@@ -220,31 +219,19 @@ def reuse_development_server(check: fixture.Check) -> None:
     running.do("store", "check", "--dir", "data/server")
 
 
-def run_with_both_clients(
-    running: system.System, release: releases.Release, *words: object, token: str = ""
-) -> dict[str, Any]:
-    """Run a Python program with the client of a release and with the current one. Return the JSON that each prints."""
-    python, packages = system.python_of(running.program_of()), running.root / "packages"
-    if not packages.exists():
-        with zipfile.ZipFile(release.folder / f"tiercast_client-{release}-py3-none-any.whl") as wheel:
-            wheel.extractall(packages)
-        msgspec = subprocess.check_output([python, "-c", "import msgspec; print(*msgspec.__path__)"], text=True)
-        (packages / "msgspec").symlink_to(msgspec.strip())
-    printed = {}
-    for client, flags, variables in (("released", "-SP", {"PYTHONPATH": str(packages)}), ("current", "-P", {})):
-        command, environment = [python, flags, *map(str, words)], with_program_on_path(running) | variables
-        environment |= {"TIERCAST_TOKEN": token} if token else {}
-        ran = subprocess.run(command, env=environment, cwd=running.root, capture_output=True, text=True, check=False)
-        if ran.returncode:
-            raise system.WrongError(f"the program has failed with the {client} client: {ran.stderr[-500:]}")
-        printed[client] = json.loads(ran.stdout)
-    return printed
+def run_with_client(running: system.System, *words: object, token: str = "") -> Any:
+    """Run a Python program with the current client, and return the JSON that it prints."""
+    command = [system.python_of(running.program_of()), "-P", *map(str, words)]
+    environment = with_program_on_path(running) | ({"TIERCAST_TOKEN": token} if token else {})
+    ran = subprocess.run(command, env=environment, cwd=running.root, capture_output=True, text=True, check=False)
+    if ran.returncode:
+        raise system.WrongError(f"the program has failed: {ran.stderr[-500:]}")
+    return json.loads(ran.stdout)
 
 
 def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.8.0, both with the released client and with the current one."""
-    for client, seen in run_with_both_clients(check.system, releases.V0_8, APPLICATION).items():
-        check.same(check.manifest["application"], seen, f"with the {client} client")
+    """A program sees what it saw with 0.8.0."""
+    check.same(check.manifest["application"], run_with_client(check.system, APPLICATION), "what the program sees")
 
 
 # --- volume -----------------------------------------------------------------------------------------------------------

@@ -52,10 +52,7 @@ def _using_contexts(running: system.System, path: str) -> dict[str, str]:
 
 
 def _expect_settings(check: fixture.Check, expected: dict[str, Any]) -> None:
-    """Both clients share one cache."""
-    printed = check_0_8.run_with_both_clients(check.system, releases.V0_9, APPLICATION, "files/shop.cache")
-    for client, seen in printed.items():
-        check.same(expected, seen, f"the settings of the {client} client")
+    check.same(expected, check_0_8.run_with_client(check.system, APPLICATION, "files/shop.cache"), "the settings")
 
 
 def start_from_caches(check: fixture.Check) -> None:
@@ -319,9 +316,9 @@ def reuse_cluster(check: fixture.Check) -> None:
 
 
 def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.9.0, both with the released client and with the current one."""
-    for client, seen in check_0_8.run_with_both_clients(check.system, releases.V0_9, APPLICATION).items():
-        check.same(check.manifest["application"], seen, f"with the {client} client")
+    """A program sees what it saw with 0.9.0."""
+    seen = check_0_8.run_with_client(check.system, APPLICATION)
+    check.same(check.manifest["application"], seen, "what the program sees")
 
 
 _STORED = (check_0_4.history, check_0_1.keys, check_0_7.have_no_mode)

@@ -37,7 +37,7 @@ FINDING = base.Fault(
 )
 LATE = base.Blocking("n2", "north", "applying", "role web2 is not ready yet", 3.2)
 AWAY = base.Blocking("n3", "north", "pending", "", 11400.0)
-REVISION = base.RevisionView(ACTIVE, "active", DIGEST, 2048, "admin", "more web servers", 1_700_000_000.0)
+REVISION = base.RevisionView(ACTIVE, "active", DIGEST, 2048, "admin", "more web servers", 1_700_000_000.0, parent=41)
 
 
 def rollout(state: str = "converged", **changes: Any) -> base.RolloutView:
@@ -63,7 +63,10 @@ def rollout(state: str = "converged", **changes: Any) -> base.RolloutView:
 
 def server(name: str, site: str, sync: str = "converged", **changes: Any) -> base.ServerView:
     plain = base.ServerView(name, site, sync, "ready", "r42", True, "", None, roles=("web1", "web2"))
-    return msgspec.structs.replace(plain, **changes)
+    health, progress = {"converged": ("healthy", "current"), "failed": ("failed", "")}.get(sync, ("", ""))
+    presence = "online" if changes.get("linked", True) else "offline"
+    condition = {"health": health, "progress": progress, "presence": presence}
+    return msgspec.structs.replace(plain, **condition | changes)
 
 
 STATUS = base.StatusView(
@@ -80,9 +83,21 @@ STATUS = base.StatusView(
                 server("n2", "north", "failed", level="accepted", since_s=42.0, reason="role web2 exited with 1"),
                 server("n3", "north", "pending", revision="r41", linked=False, since_s=11400.0, reason="no link"),
             ),
+            health="failed",
+            presence="online",
+            ready=1,
         ),
-        base.SiteView("central", "converged", {"converged": 3}, tuple(server(f"c{n}", "central") for n in (1, 2, 3))),
-        base.SiteView("south", "pending", {"pending": 2}, ()),
+        base.SiteView(
+            "central",
+            "converged",
+            {"converged": 3},
+            tuple(server(f"c{n}", "central") for n in (1, 2, 3)),
+            health="healthy",
+            progress="current",
+            presence="online",
+            ready=3,
+        ),
+        base.SiteView("south", "pending", {"pending": 2}, (), presence="offline"),
     ),
     parked=(server("spare1", "", "parked", level="", revision="", roles=()),),
     coordinator="active",
@@ -135,6 +150,7 @@ GOOD: dict[str, Any] = {
                 REVISION,
                 version=names.Version(1, 41),
                 state="superseded",
+                parent=0,
                 digest="b" * 64,
                 message="first",
                 outcome="converged",

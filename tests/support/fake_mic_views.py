@@ -8,9 +8,34 @@ from coordinator import names
 from tiercast.api import base, measurements, traces, views
 
 ACTIVE = names.Version(1, 42)
-N1 = base.ServerView("n1", "north", "converged", "ready", "r42", True, "", None, roles=("web1", "web2"))
-N2 = base.ServerView("n2", "north", "failed", "accepted", "r41", True, "role web2 exited with 1", 42.0, roles=("web2",))
-SPARE = base.ServerView("spare1", "", "parked", "none", "", True, "no revision names it", None)
+N1 = base.ServerView(
+    "n1",
+    "north",
+    "converged",
+    "ready",
+    "r42",
+    True,
+    "",
+    None,
+    roles=("web1", "web2"),
+    health="healthy",
+    progress="current",
+    presence="online",
+)
+N2 = base.ServerView(
+    "n2",
+    "north",
+    "failed",
+    "accepted",
+    "r41",
+    True,
+    "role web2 exited with 1",
+    42.0,
+    roles=("web2",),
+    health="failed",
+    presence="online",
+)
+SPARE = base.ServerView("spare1", "", "parked", "none", "", True, "no revision names it", None, presence="online")
 EVENTS = (
     views.Event(
         "3.11", "revision", 1_700_000_000.0, ACTIVE, rollout="ro-7", author="admin", message="more web servers"

@@ -20,7 +20,6 @@ AS_OF = "Tiercast-As-Of"
 MOVED = "Tiercast-Moved-To"
 SERVERS = "Tiercast-Servers"
 
-OLDER = "upgrade the servers that run the roles of type ws and mic"
 
 _Shape = TypeVar("_Shape")
 
@@ -48,14 +47,6 @@ class ProblemError(errors.TiercastError):
 def code_of(error: errors.TiercastError) -> str:
     """Return the error's code, which determines the exit code."""
     return error.problem.code if isinstance(error, ProblemError) else error.code
-
-
-def unknown_field(error: errors.TiercastError) -> str | None:
-    """If the error says that an older coordinator does not know a request field, return the field's name. For any
-    other error, return None.
-    """
-    cause = unsupported.parse_error_detail(error.message) if isinstance(error, ProblemError) else None
-    return cause.name if cause is not None and cause.code is unsupported.Code.FIELD else None
 
 
 class Ask(msgspec.Struct, frozen=True, kw_only=True):
@@ -166,4 +157,6 @@ def _explain_unknown_path(problem: Problem) -> Problem:
             hint="",
         )
     detail = "the system runs an older version that does not support this command"
-    return msgspec.structs.replace(problem, detail=detail, hint=OLDER)
+    return msgspec.structs.replace(
+        problem, detail=detail, hint="upgrade the servers that run the roles of type ws and mic"
+    )

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from tiercast import errors
-from tiercast.api import kv, unsupported
+from tiercast.api import kv
 from tiercast.common import key_names, limits, wording
 from tiercast.connection import api_client, polling, time_limits
 from tiercast.connection.portable import runtimes
@@ -176,18 +176,7 @@ def no_history_error(key: str, found: kv.History) -> errors.NotFoundError:
 
 
 def watch_query(key: str, revision: int, *, prefix: bool, previous: bool) -> dict[str, object]:
-    """Return the parameters of a watch. An older system would reject `previous` even if it is false."""
     return {"key": key, "prefix": prefix, "revision": revision} | ({"previous": True} if previous else {})
-
-
-def explain_watch_error(error: errors.TiercastError) -> errors.TiercastError:
-    """Return the error of a watch, or a clearer one if the system does not know `previous`."""
-    cause = unsupported.parse_error_detail(error.message)
-    if cause is None or cause.name != "previous":
-        return error
-    return errors.RefusedError(
-        "the system runs an older version that cannot add previous values to a watch", hint=api_client.OLDER
-    )
 
 
 async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool, previous: bool = False) -> kv.Watched:
@@ -195,10 +184,7 @@ async def poll_changes(send: Send, key: str, revision: int, *, prefix: bool, pre
     response comes immediately and only reports the current revision.
     """
     wanted = watch_query(key, revision, prefix=prefix, previous=previous)
-    try:
-        return (await send(_build_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
-    except errors.TiercastError as error:
-        raise explain_watch_error(error) from error.__cause__
+    return (await send(_build_long_poll("watch", wanted, POLL_S if revision else 0))).as_(kv.Watched)
 
 
 def poll_changes_blocking(

@@ -83,7 +83,7 @@ class Consumer:
         """Build the request with which a consumer that stops early reports its finished or failed entries, if any."""
         if self._unreported[0]:
             return self._ask(lease, 0.0, 0, ())
-        return self._ask(lease, 0.0, 1, ()) if self.done else None  # release 0.5.0 knows no other limit
+        return self._ask(lease, 0.0, 1, ()) if self.done else None
 
     def next(self, lease: int, longest_s: float) -> kv.Taken:
         """Remove the finished entries, and ask for more. The request waits at most `longest_s` seconds."""

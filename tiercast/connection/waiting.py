@@ -25,7 +25,7 @@ _HALTED = frozenset({"stopped", "aborted", "paused"})
 
 
 def for_application(path: str, application: str) -> str:
-    """Limit a query to one application, if one is given. An older coordinator would reject an empty parameter."""
+    """Limit a query to one application, if one is given."""
     query = urllib.parse.urlencode({"application": application})
     return f"{path}{'&' if '?' in path else '?'}{query}" if application else path
 
@@ -83,8 +83,7 @@ def is_scheduled_everywhere(view: base.RolloutView) -> bool:
     if view.change is not None:
         is_waiting = view.change.state in {stages.SCHEDULED, stages.FROZEN}
         return view.state == "running" and not view.interrupted and is_waiting
-    scheduled = view.waiting_for_window if view.scheduled is None else view.scheduled
-    return view.state == "running" and not view.interrupted and 0 < scheduled == view.reachable - view.ready
+    return view.state == "running" and not view.interrupted and 0 < (view.scheduled or 0) == view.reachable - view.ready
 
 
 def is_distributed(poller: polling.Poller, application: str = "") -> bool:
@@ -94,8 +93,6 @@ def is_distributed(poller: polling.Poller, application: str = "") -> bool:
     try:
         answer = poller.get(for_application(PREPARED, application))
     except errors.TiercastError as error:
-        if application and _is_unknown_parameter(error):
-            return is_distributed(poller)
         if api_client.code_of(error) != errors.NotFoundError.code:
             raise
         return False  # the rollout has moved on
@@ -124,7 +121,7 @@ def stages_of_any_kind(client: api_client.Client, application: str = "") -> api_
 
 def _is_unknown_parameter(error: errors.TiercastError) -> bool:
     """Return whether an error may come from a web role or a coordinator that is too old for a parameter."""
-    return api_client.code_of(error) == errors.UsageError.code or api_client.unknown_field(error) is not None
+    return api_client.code_of(error) == errors.UsageError.code
 
 
 def stage_views(

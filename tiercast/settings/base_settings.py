@@ -47,11 +47,6 @@ def _settle_case(values: dict[str, Any], name: str, schema: Mapping[str, Any], a
         model_fields.note(f"the key {above}{name} is ignored in favour of {above}{field}; delete one of the two")
     elif field in values:
         model_fields.note(f"the keys {above}{name} and {above}{field} set the same field; delete one of the two")
-    elif ignores_extra:
-        model_fields.note(
-            f"the key {above}{name} sets the field {field}, whereas version 0.9.0 ignored it; rename the key to "
-            f"{above}{field}, or set case_sensitive=True in the model"
-        )
 
 
 def validate(validator: Any, kind: Any, value: Any, *, strict: bool | None = None) -> Any:  # noqa: ANN401 any type

@@ -1,7 +1,7 @@
 """Reads a plain dataclass that has some of pydantic's aliases or constraints, field by field.
 
-Version 0.9.0 read such a class with msgspec, and version 0.10.0 with pydantic. Now pydantic builds the class. A field
-with one of its markers tries pydantic first, and any other field tries msgspec first.
+Pydantic builds the class. A field with one of its markers tries pydantic first, and any other field tries msgspec
+first. If msgspec cannot describe the class, every field tries pydantic first.
 
 Invariant: whichever library has converted a value, the constraints of both apply to it.
 """
@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from tiercast import errors
 from tiercast.settings import model_fields
 
 _STRICT_ERRORS: Final = frozenset({"int_type", "float_type", "bool_type", "string_type"})
@@ -22,7 +23,6 @@ _BYTES_ADVICE: Final = (
     "to decode base64, annotate it as `pydantic.Base64Bytes`, and to keep the text, as "
     "`Annotated[bytes, pydantic.Field()]`"
 )
-_ADVICE: Final = "to choose pydantic, annotate it as `Annotated[..., pydantic.Field()]`"
 
 
 def has_markers(kind: object) -> bool:
@@ -65,16 +65,17 @@ def _parts(kind: object, above: tuple[object, ...] = ()) -> Iterator[object]:
         yield from _parts(part, (*above, kind))
 
 
-def find_unclear_bytes(model: type) -> Iterator[str]:
-    """Yield a warning for each field with `bytes` whose annotation does not say whether its value is base64."""
+def reject_unclear_bytes(model: type) -> None:
+    """Raise `UsageError` for a field with `bytes` whose annotation does not say whether its value is base64."""
     classes = tuple(dict.fromkeys(filter(_is_dataclass, _parts(model))))
     for owner in classes:
         hints = typing.get_type_hints(owner, include_extras=True)
         for field in dataclasses.fields(owner):
             if _has_unclear_bytes([*_parts(hints[field.name], classes), field.default]):
-                yield (
-                    f"{owner.__name__}.{field.name} has `bytes` beside pydantic's aliases or constraints, so the "
-                    f"version of Tiercast and the other fields decide whether it is read as base64; {_BYTES_ADVICE}"
+                raise errors.UsageError(
+                    f"{owner.__name__}.{field.name} has `bytes` beside pydantic's aliases or constraints, so its value "
+                    "could be base64 or plain text",
+                    hint=_BYTES_ADVICE,
                 )
 
 
@@ -101,25 +102,26 @@ def validator(model: type, schema: Any) -> Any:  # noqa: ANN401 as above
     try:
         msgspec.json.schema(model, schema_hook=lambda _kind: {"type": "string"})
     except TypeError:
-        return sys.modules["pydantic_core"].SchemaValidator(_rewrite(schema, None, is_new=True))
-    return sys.modules["pydantic_core"].SchemaValidator(_rewrite(schema, None, is_new=False))
+        return sys.modules["pydantic_core"].SchemaValidator(_rewrite(schema, None, prefers_pydantic=True))
+    return sys.modules["pydantic_core"].SchemaValidator(_rewrite(schema, None, prefers_pydantic=False))
 
 
-def _rewrite(schema: Any, owner: type | None, *, is_new: bool) -> Any:  # noqa: ANN401 a part of pydantic's description
-    """`is_new` says that version 0.9.0 rejected the model, so that every field can try pydantic first."""
+def _rewrite(schema: Any, owner: type | None, *, prefers_pydantic: bool) -> Any:  # noqa: ANN401 a part of pydantic's description
     if type(schema) in {list, tuple}:
-        return type(schema)(_rewrite(one, owner, is_new=is_new) for one in schema)
+        return type(schema)(_rewrite(one, owner, prefers_pydantic=prefers_pydantic) for one in schema)
     if type(schema) is not dict or (schema.get("type") in ("model", "dataclass") and _is_compiled(schema)):
         return schema
     owner = schema["cls"] if schema.get("type") == "dataclass" else owner
     result = {
-        name: one if name in {"default", "metadata"} else _rewrite(one, owner, is_new=is_new)
+        name: one if name in {"default", "metadata"} else _rewrite(one, owner, prefers_pydantic=prefers_pydantic)
         for name, one in schema.items()
     }
     if schema.get("type") == "dataclass-field" and owner and not schema.get("init_only"):
         holder = result["schema"] if result["schema"]["type"] == "default" else result
         wrap = sys.modules["pydantic_core"].core_schema.no_info_wrap_validator_function
-        holder["schema"] = wrap(_Field(owner, schema["name"], is_new=is_new).convert, holder["schema"])
+        holder["schema"] = wrap(
+            _Field(owner, schema["name"], prefers_pydantic=prefers_pydantic).convert, holder["schema"]
+        )
         result["init"] = True  # otherwise pydantic ignores the key of a `field(init=False)`, which msgspec sets
     return result
 
@@ -129,13 +131,11 @@ def _is_compiled(schema: dict[str, Any]) -> bool:
 
 
 class _Field:
-    def __init__(self, owner: Any, name: str, *, is_new: bool) -> None:  # noqa: ANN401 a dataclass
+    def __init__(self, owner: Any, name: str, *, prefers_pydantic: bool) -> None:  # noqa: ANN401 a dataclass
         hint = typing.get_type_hints(owner, include_extras=True)[name]
         parts = [*_parts(hint), owner.__dataclass_fields__[name].default]
-        self._name, self._advice = f"{owner.__name__}.{name}", _BYTES_ADVICE if bytes in parts else _ADVICE
         self._by_msgspec = functools.partial(model_fields.convert_with_msgspec, kind=hint)
-        self._is_marked = is_new or any(map(_needs_pydantic, [owner, *parts]))
-        self._has_unclear_bytes = not is_new and _has_unclear_bytes(parts)
+        self._is_marked = prefers_pydantic or any(map(_needs_pydantic, [owner, *parts]))
         classes = filter(_is_dataclass, parts)
         self._has_marked_class = any(_needs_pydantic(part) for one in classes for part in _parts(one))
         """Pydantic would accept an instance that msgspec has built, without a look at its fields."""
@@ -143,12 +143,9 @@ class _Field:
 
     def convert(self, value: object, by_pydantic: Callable[[object], object]) -> object:
         if self._is_marked:
-            result = self._check(self._try_pydantic_first(value, by_pydantic))
-            if self._has_unclear_bytes and not self._has_marked_class:
-                self._compare(result, value, self._by_msgspec, "pydantic, but msgspec in version 0.9.0")
-            return result
+            return self._check(self._try_pydantic_first(value, by_pydantic))
         try:
-            result = self._by_msgspec(value)
+            return self._by_msgspec(value)
         except Exception:
             try:
                 return self._check(by_pydantic(value))
@@ -156,8 +153,6 @@ class _Field:
                 if _error_types(other) != {"is_instance_of"}:
                     raise
             raise  # pydantic does not know the type
-        self._compare(result, value, by_pydantic, "msgspec, but pydantic in version 0.10.0")
-        return result
 
     def _try_pydantic_first(self, value: object, by_pydantic: Callable[[object], object]) -> object:
         try:
@@ -177,14 +172,6 @@ class _Field:
         if self._has_meta:
             self._by_msgspec(result)
         return result
-
-    def _compare(self, result: object, value: object, convert: Callable[[object], object], libraries: str) -> None:
-        try:
-            other = convert(value)
-        except Exception:  # noqa: BLE001 no program of the other version has run with this value
-            return
-        if other != result and repr(other) != repr(result):
-            model_fields.note(f"{self._name} is read by {libraries} gave it another value; {self._advice}")
 
 
 def _error_types(error: Any) -> set[str]:  # noqa: ANN401 pydantic's `ValidationError`

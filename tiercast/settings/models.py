@@ -51,9 +51,7 @@ def describe(model: type) -> dict[str, Any]:
 
 def find_warnings(model: type) -> list[str]:
     """Return the warnings about a supported class that need no keys."""
-    library = _choose_library(model, has_aliases=False)
-    is_mixed = library.validator is not None and not hasattr(model, "__pydantic_validator__")
-    return [*library.warnings, *(mixed_dataclasses.find_unclear_bytes(model) if is_mixed else ())]
+    return list(_choose_library(model, has_aliases=False).warnings)
 
 
 def _choose_library(model: type, *, has_aliases: bool) -> _Library:
@@ -71,12 +69,15 @@ def _choose_library(model: type, *, has_aliases: bool) -> _Library:
                 reason = error.message.partition("\n")[0]
                 warning = f"pydantic's aliases and constraints do not apply, because it cannot read the model: {reason}"
                 return _Library(model_schemas.from_msgspec(model), warnings=(warning,))
+            mixed_dataclasses.reject_unclear_bytes(model)
             validator = mixed_dataclasses.validator(model, core_schema)
         else:
             return _Library(model_schemas.from_msgspec(model))
         return _Library(
             model_schemas.from_pydantic(model, core_schema, has_aliases=has_aliases), core_schema, validator
         )
+    except errors.UsageError:
+        raise
     except Exception as error:  # a model's own hook may raise anything
         raise model_schemas.explain(model, error) from error
 

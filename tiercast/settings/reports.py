@@ -28,7 +28,7 @@ from tiercast.connection.portable import agent, ownership, runtimes, threads
 from tiercast.settings import cache_file
 
 RETRY_S = 0.25  # at the beginning of an outage
-REFUSED_S = 25.0  # an old coordinator's successor must get a report before it considers its list complete
+REFUSED_S = 25.0  # the next coordinator must get a report before it considers its list complete
 SPACING_S = 0.05  # so that a busy folder does not use up the token's rate limit
 YIELD_S = 0.002  # for a thread that runs only while a request of uWSGI waits
 EXIT_S = 0.5  # how long an exiting process lets its last reports leave
@@ -36,9 +36,6 @@ PROBLEM_S = 5.0  # after this time, a worker restores the problem that an exitin
 SITE_VARIABLE = "TIERCAST_SITE"
 STATE_VARIABLE = "TIERCAST_STATE"
 ROLE_VARIABLE = "TIERCAST_ROLE"
-_FIRST_FIELDS = ("prefix", "id", "number", "host", "program", "pid", "revision", "rejected", "reason", "closed", "keys")
-"""The fields of `readers.Ack` that a coordinator of release 0.10.0 accepts."""
-_NEW_FIELDS = ("ready_timeout_s", "turn")
 
 Send = Callable[[readers.Ack], float]
 """Delivers a report, and returns the seconds until the next one is due. Raises `TiercastError` on failure."""
@@ -136,14 +133,12 @@ class Reporter:
         self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
         if is_last and not self._keeps_rejection:
             status = Status(restarts=True) if status.restarts else Status(callback_error=self._fatal_error)
-        ack = readers.Ack(
+        return readers.Ack(
             prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
-            secrets=status.secrets, restarts=status.restarts,
+            secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
         )  # fmt: skip
-        # msgspec omits only the default object itself, and an older coordinator would reject any other zero.
-        return msgspec.structs.replace(ack, ready_timeout_s=status.ready_timeout_s) if status.ready_timeout_s else ack
 
     def _run(self) -> None:
         assert self._send is not None
@@ -181,28 +176,13 @@ def send_ack(api: transport.Transport, ack: readers.Ack) -> float:
 
 
 def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
-    """Deliver a report. An older coordinator gets it again, without the fields that it does not know."""
-
-    def post(report: object) -> readers.Acked:
-        ask = api_client.post(direct_requests.ACK, msgspec.json.encode(report), "")
-        acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
-        if acked.warning:
-            _warn_once(acked.warning)
-        return acked
-
+    """Deliver a report to the coordinator."""
     ack = msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, "")))
-    for report in (ack,) if (older := _without_new_fields(ack)) == ack else (ack, older):
-        try:
-            return post(report)
-        except errors.TiercastError as error:  # a web role and a direct connection give different codes
-            if "unknown field" not in error.message:
-                raise
-    return post({name: getattr(ack, name) for name in _FIRST_FIELDS})
-
-
-def _without_new_fields(ack: readers.Ack) -> readers.Ack:
-    """Return a report that release 0.11.0 accepts."""
-    return readers.Ack(**{name: getattr(ack, name) for name in ack.__struct_fields__ if name not in _NEW_FIELDS})
+    ask = api_client.post(direct_requests.ACK, msgspec.json.encode(ack), "")
+    acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
+    if acked.warning:
+        _warn_once(acked.warning)
+    return acked
 
 
 @functools.lru_cache
@@ -219,7 +199,7 @@ class AgentReports:
         self._problem = RoleProblem(pathlib.Path(state), reader) if state else None
 
     def send(self, ack: readers.Ack) -> float:
-        """The `Send` for a server. An old agent's refusal is no failure, which would delay the role's next problem."""
+        """The `Send` for a server. A refusal is no failure, which would delay the role's next problem."""
         next_s = self._problem.update(ack) if self._problem else readers.REPORT_S
         for role in dict.fromkeys((self._role, "")):  # a program may have inherited the name of a role that is not its
             try:
@@ -227,8 +207,6 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
-                if isinstance(error, errors.UsageError) and (older := _without_new_fields(ack)) != ack:
-                    return self.send(older)
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break

@@ -21,9 +21,8 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   const fields = { if_revision: base[1], ...(steps.length ? { steps: -1 } : {}) };
   if (verdict === "refused" && !steps.length) return fields; // the response will give the reason
   const gone = plan?.removals;
-  const stops = plan?.difference?.roles?.filter((one) => one.action === "stop").length ?? 0; // an older coordinator does not count removals
-  const number = gone ? gone.count : stops;
-  const loss = gone ? number && `This removes ${removed(gone)}.` : stops && `This stops ${count(stops, "role")}.`;
+  const number = gone?.count;
+  const loss = number && `This removes ${removed(gone)}.`;
   const typed = number ? String(number) : word;
   const others = forecast?.early && `This also starts ${early(forecast)} now, ahead of their maintenance window.`;
   const question = [what, loss, others].filter(Boolean).join(" ");

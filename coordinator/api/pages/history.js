@@ -49,7 +49,7 @@ export async function history(main, { who, query: filters }) {
   };
   async function load(before = 0) {
     const query = { before, limit: 50, ...(application && { application }) };
-    // With server=*, each revision has a summary. The plain request also works with an older coordinator, and may be cached during an outage.
+    // With server=*, each revision has a summary. The plain request may be cached during an outage.
     const page = await get(`${CFG}/revisions`, { ...query, server: "*" }).catch(() => get(`${CFG}/revisions`, query));
     const [newest, oldest] = [before ? before - 1 : Infinity, page.revisions.at(-1)?.version[1] ?? 0];
     const older = page.next ? revisions.filter(({ version }) => version[1] < oldest) : [];
@@ -73,11 +73,7 @@ async function timing(number) {
       [site.site, `${site.ready} of ${site.servers}`, ms(site.first_ms), ms(site.last_ms), link("server", site.slowest)]))];
 }
 
-// A coordinator before version 0.4.0 cannot plan a rollback as such.
-function planRollback(number, options) {
-  const plan = (more) => send("POST", `${CFG}/plan`, { source: { revision: number }, ...options, ...more });
-  return plan({ rollback: true }).catch((problem) => (/unknown field.*rollback/i.test(problem.message) ? plan({}) : Promise.reject(problem)));
-}
+const planRollback = (number, options) => send("POST", `${CFG}/plan`, { source: { revision: number }, ...options, rollback: true });
 
 function rollback(number) {
   const preview = h("div", {});

@@ -13,16 +13,12 @@ const ACTIONS = { put: "Set", delete: "Deleted", expire: "Expired", gap: "Change
 const action = ({ type, sections }) => (sections?.length ? `Changed ${visible(listing(sections.map((one) => one.selector)))}` : ACTIONS[type] ?? type);
 const turnOn = () => withCode("To keep a history, give the folder a schema with `tiercast kv apply --schema`, or run `tiercast kv configure PREFIX --history`.");
 
-// Resolves to null if the coordinator is too old to keep a history.
-const readPage = (query) => get(`${KV}/history`, query).catch((problem) => {
-  if (problem.code !== "not_found") throw problem;
-  return null;
-});
+const readPage = (query) => get(`${KV}/history`, query);
 
 export async function readHistory(key) {
   const history = await readPage({ key });
-  for (let page = history; page?.next;) {
-    page = await get(`${KV}/history`, { key, after: page.next });
+  for (let page = history; page.next;) {
+    page = await readPage({ key, after: page.next });
     history.entries.push(...page.entries);
   }
   return history;
@@ -36,7 +32,6 @@ function description({ type, account, time: seconds, revision }) {
 
 // `item` is the current key or null. `revert` returns the click handler for an entry, and is null for a reader.
 export function historyCard(history, item, revert, showsValues) {
-  if (!history) return card("History", empty("The coordinator is too old to keep a history"));
   const { recorded, entries } = history;
   if (!entries.length) return card("History", recorded ? empty("No changes are recorded", "The keys of locks, elections and registered programs have no history.") : empty("This key has no history", turnOn()));
   return card("History", !recorded && h("p", { class: "warn" }, "New changes of this key are not recorded. ", turnOn()),
@@ -53,7 +48,6 @@ export function historyCard(history, item, revert, showsValues) {
 export function recentChanges(prefix) {
   return card("", onDemand("Recent changes", async () => {
     const history = await readPage({ key: prefix, prefix: true, limit: RECENT });
-    if (!history) return empty("The coordinator is too old to keep a history");
     const name = ({ key, encoding, type }) => {
       if (type === "schema" || type === "sections") return visible(shortName(key));
       const text = encoding ? textKey(key) : key;

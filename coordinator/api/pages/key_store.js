@@ -14,15 +14,9 @@ export const mayWrite = (who, key) => who.role !== "viewer" && key.startsWith(RO
 // Resolves to a key with its value, or to null if the key does not exist.
 export const readKey = async (key, encoding) => (await get(`${KV}/keys`, { key, encoding })).items[0] ?? null;
 
-// Lists a page of keys. During an upgrade, an older coordinator lists them without schemas, folders, sizes, values and remaining times.
-export function browse(prefix, { limit, after, shortValues = false, folders, schemas = true }) {
-  return get(`${KV}/browse`, { key: prefix, limit, after, short_values: shortValues, folders, schemas: schemas || undefined }).catch((problem) => {
-    if (schemas && problem.code === "usage") return browse(prefix, { limit, after, shortValues, folders, schemas: false });
-    if (folders && problem.code === "usage") return browse(prefix, { limit, after, shortValues, schemas: false });
-    if (problem.code !== "not_found") throw problem;
-    return get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit, after });
-  });
-}
+// Lists a page of keys.
+export const browse = (prefix, { limit, after, shortValues = false, folders }) =>
+  get(`${KV}/browse`, { key: prefix, limit, after, short_values: shortValues, folders, schemas: true });
 
 // Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a key that
 // does not exist. Resolves to the new revision, or to 0 if the key has changed.

@@ -92,9 +92,7 @@ def add(  # noqa: PLR0913 one parameter per option
 
 
 def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
-    """Convert `--site` and `--label` to the request field that limits an account to some sites. If neither option
-    is given, return no field, so that older coordinators accept the request.
-    """
+    """Convert `--site` and `--label` to the request field that limits an account to some sites."""
     return {"sites": people.SiteLimit(",".join(sites), ",".join(labels))} if sites or labels else {}
 
 

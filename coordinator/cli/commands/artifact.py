@@ -256,12 +256,7 @@ def _select_unused(console: session.Session, *, is_confirmed: bool) -> tuple[str
 
 def _unused(console: session.Session) -> tuple[artifacts.Artifact, ...]:
     listed = console.client().call(api_client.Ask(path=f"{PATH}?find_unused=true")).as_(artifacts.Artifacts)
-    if listed.unused is None:
-        raise errors.RefusedError(
-            "the coordinator is too old to find unused artifacts",
-            hint="upgrade it, or name the artifacts to remove",
-        )
-    names = set(listed.unused)
+    names = set(listed.unused or ())
     return tuple(one for one in listed.artifacts if one.name in names)
 
 

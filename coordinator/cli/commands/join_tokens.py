@@ -155,15 +155,7 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
 
 def _create_token(console: session.Session, client: api_client.Client, body: dict[str, Any]) -> servers.LineMade:
     ask = console.build_post(TOKENS, body)
-    try:
-        response = polling.call_patiently(console, client, ask, _is_settling) if "replace" in body else client.call(ask)
-    except api_client.ProblemError as error:
-        if api_client.unknown_field(error) != "replace":
-            raise
-        raise errors.RefusedError(
-            "--replace needs version 0.9.0, but an older version runs on a remaining coordinator or web role",
-            hint="upgrade the remaining servers, or apply a document that places the mic role on another server",
-        ) from None
+    response = polling.call_patiently(console, client, ask, _is_settling) if "replace" in body else client.call(ask)
     if "replace" in body:
         _warn_of_backlog(console, client, body["server"], "replaced")
     return response.as_(servers.LineMade)

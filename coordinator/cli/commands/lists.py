@@ -38,7 +38,7 @@ def sites(form: str) -> int:
                 one.site,
                 *condition_text.cells(one),
                 str(sum(one.counts.values())),
-                str(condition_text.ready_count(one)),
+                str(one.ready),
             )
             for one in view.sites
         ]

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator.cli import application_filter, empty_list, exits, options, session
+from coordinator.cli import empty_list, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.config import selection
 from coordinator.support import states
@@ -16,11 +16,7 @@ from tiercast.connection import api_client
 def fetch(console: session.Session, parameters: Mapping[str, object]) -> views.PastEventsView:
     """Return the stored events that match some query parameters. Empty parameters are omitted."""
     query = urllib.parse.urlencode({name: value for name, value in parameters.items() if value})
-    with application_filter.explain_rejection():
-        answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/past-events?{query}"))
-    view = answer.as_(views.PastEventsView)
-    application_filter.require_confirmed(str(parameters.get("application", "")), view.application)
-    return view
+    return console.client().call(api_client.Ask(path=f"{api_client.CFG}/past-events?{query}")).as_(views.PastEventsView)
 
 
 def print_events(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:

@@ -25,7 +25,7 @@ def show(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int
         cells = [
             (row.role, row.server, run.id, run.author, printing.format_time(run.until))
             for row in rows
-            for run in row.queued or (api.QueuedRun("-", "-", row.queued_until),)  # an older coordinator
+            for run in row.queued
         ]
         console.say("\n".join(printing.table(("JOB", "SERVER", "RUN", "REQUESTED BY", "EXPIRES"), cells)))
     return exits.Exit.OK

@@ -350,7 +350,7 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     yield _headline(console, view)
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
-        ready, total = condition_text.ready_count(site), sum(site.counts.values())
+        ready, total = site.ready, sum(site.counts.values())
         yield (
             f"{'└─' if last else '├─'} {session.clean(site.site)}  {condition_text.format_line(console, site)}  "
             f"{ready} of {total}"

@@ -108,8 +108,7 @@ def _request_switchover(
     console: session.Session, client: api_client.Client, request: programs.Switchover
 ) -> programs.Switching:
     path = f"{api_client.CFG}/groups/{urllib.parse.quote(request.group, safe='')}/switchover"
-    force = {"force": True} if request.force else {}  # a coordinator of release 0.2.0 rejects the field
-    body = {"to": request.to, "rehearse": request.rehearse, **force}
+    body = {"to": request.to, "rehearse": request.rehearse, "force": request.force}
     return client.call(console.build_post(path, body)).as_(programs.Switching)
 
 

@@ -169,35 +169,9 @@ def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int: 
         )
     review.require_terminal_or_yes(console, _change_options(given))
     client = console.client()
-    current = fetch_upgrade_view(client)  # an older coordinator fails here, before a long upload
     version = source if is_version else _upload(console, client, path)[0]
-    request: dict[str, Any] = {"version": version, "at_once": at_once}
-    if refreshes and current.refresh is not None:
-        request["refresh"] = True
-    elif refreshes:
-        console.message(
-            "the coordinator accepts --refresh only after its own upgrade, so that request follows afterwards"
-        )
-    code = _send_upgrade_request(console, client, request, given, version if at_once else "")
-    if not refreshes or current.refresh is not None or given["dry_run"]:
-        return code
-    return _send_deferred_request(console, client, code, given)
-
-
-def _send_deferred_request(
-    console: session.Session, client: api_client.Client, code: int, given: dict[str, Any]
-) -> int:
-    """Send the request that the coordinator could not accept before its upgrade, which has ended with `code`."""
-    if code in {exits.Exit.OK, exits.Exit.ABSENT, exits.Exit.TIMED_OUT}:
-        current = fetch_upgrade_view(client)
-        if current.refresh is not None and not current.revision:
-            own = {name: value for name, value in given.items() if name not in {"stages", "by", "stage_s", "replace"}}
-            return _send_upgrade_request(console, client, {"refresh": True}, own, "") or code
-    console.message("error: the replacement of the outdated worker processes has not been requested")
-    console.message(
-        "  hint: run `tiercast upgrade refresh` once `tiercast upgrade status` shows the coordinators as current"
-    )
-    return code or exits.Exit.TIMED_OUT
+    request = {"version": version, "at_once": at_once} | ({"refresh": True} if refreshes else {})
+    return _send_upgrade_request(console, client, request, given, version if at_once else "")
 
 
 @upgrade.command(epilog=options.examples("tiercast upgrade refresh", "tiercast upgrade refresh --window 22:00-05:00"))
@@ -212,12 +186,7 @@ def refresh(**given: Any) -> int:  # noqa: ANN401 as above
     """
     console = session.current()
     review.require_terminal_or_yes(console, _change_options(given))
-    client = console.client()
-    if fetch_upgrade_view(client).refresh is None:
-        raise errors.RefusedError(
-            "this coordinator cannot replace worker processes", hint="upgrade the coordinators first"
-        )
-    return _send_upgrade_request(console, client, {"refresh": True}, given, "")
+    return _send_upgrade_request(console, console.client(), {"refresh": True}, given, "")
 
 
 @upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))

@@ -14,20 +14,9 @@ NOT_INSTALLED = "not installed"
 OLD_SETTINGS = "old settings"
 
 
-def from_view(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> conditions.Condition:
-    """Return the condition in a view. That of a site or a server is derived if the coordinator is older than 0.5.0."""
-    if view.presence or not isinstance(view, base.SiteView | base.ServerView):
-        return conditions.Condition(view.health, view.progress, view.presence)
-    if isinstance(view, base.ServerView):
-        is_online = view.linked
-    else:
-        is_online = not set(view.counts) <= {*states.OFFLINE, "maintenance"} or not view.counts
-    return conditions.from_state(view.sync)._replace(presence=conditions.ONLINE if is_online else conditions.OFFLINE)
-
-
 def cells(view: base.SiteView | base.ServerView | programs.RoleDescribed) -> tuple[str, str, str]:
     """Return the cells for the columns `HEAD`."""
-    health, progress, presence = from_view(view)
+    health, progress, presence = view.health, view.progress, view.presence
     if progress == conditions.CURRENT and isinstance(view, base.SiteView | base.ServerView) and view.old_settings:
         progress = OLD_SETTINGS
     elif progress == conditions.CURRENT and presence == conditions.OFFLINE:  # it may have missed a change of settings
@@ -47,11 +36,6 @@ def table(console: session.Session, head: Sequence[str], rows: Sequence[Sequence
     for column in (3, 2, 1):  # from the right, because a colour shifts what follows it
         lines = printing.colour_column(console, lines, column)
     return lines
-
-
-def ready_count(site: base.SiteView) -> int:
-    """Return how many of a site's servers are ready."""
-    return site.ready if site.presence else site.counts.get("converged", 0)
 
 
 def role_state(row: views.RoleRow) -> str:

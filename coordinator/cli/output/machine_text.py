@@ -86,12 +86,11 @@ def _format_clock_offset(machine: machine_facts.Reading) -> str:
 
 
 def low_disks(view: base.StatusView) -> Iterator[str]:
-    """Yield a warning for each of the fullest disks that the list of problems lacks, as it does for offline servers."""
-    disks = [low for low in view.low_disks if view.problems is None or not low.online]
-    more = len(disks[NAMED:]) + (view.low_disks_count - len(view.low_disks) if view.problems is None else 0)
+    """Yield a warning for each of the fullest disks of offline servers, which the list of problems lacks."""
+    disks = [low for low in view.low_disks if not low.online]
+    more = len(disks[NAMED:])
     for low in disks[:NAMED]:
-        age = f"{durations.format_duration(low.age_s)} ago"
-        suffix = f" ({age})" if low.online else f" ({age}; the server is offline)"
+        suffix = f" ({durations.format_duration(low.age_s)} ago; the server is offline)"
         yield f"disk nearly full: {low.server} has {low.disk.summary}{'' if low.age_s < FRESH_S else suffix}"
     if more:
         yield f"{wording.and_more(more, 'disk')} nearly full; see `tiercast servers -o wide`"

@@ -77,7 +77,7 @@ def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, ...]]:
 
 
 def _is_ready(site: base.SiteView) -> bool:
-    return condition_text.ready_count(site) == sum(site.counts.values()) and not (site.download or site.old_settings)
+    return site.ready == sum(site.counts.values()) and not (site.download or site.old_settings)
 
 
 def _severity_rank(site: base.SiteView) -> int:
@@ -98,7 +98,7 @@ def _site_row(site: base.SiteView) -> tuple[str, ...]:
     return (
         site.site,
         *condition_text.cells(site),
-        f"{condition_text.ready_count(site)} of {sum(site.counts.values())}",
+        f"{site.ready} of {sum(site.counts.values())}",
         "; ".join(filter(None, (states.format_counts(+others), site.download))),
     )
 
@@ -170,8 +170,8 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     yield from _old_settings_lines(view.sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
-            f"{name or 'before 0.2.0'} on {wording.count(view.programs[name], 'server')}"
-            for name in sorted(view.programs, key=program.sort_key)  # a coordinator of 0.9.0 sorts them as text
+            f"{name or 'unknown'} on {wording.count(view.programs[name], 'server')}"
+            for name in sorted(view.programs, key=program.sort_key)
         ]
         yield f"Tiercast versions: {wording.listing(version_counts)}; see `tiercast servers -o wide`"
     if view.staged:
@@ -191,8 +191,6 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
         until, number = printing.format_time(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from _recovery_notes(view)
-    if view.problems is None:  # an older coordinator
-        yield from _failed_jobs(view)
     yield from machine_text.low_disks(view)
     yield from problem_text.notes(view)
     yield from hold_lines(view.holds)
@@ -228,7 +226,7 @@ def _omitted_site_lines(view: base.StatusView, *, every: bool) -> Iterator[str]:
 
 
 def _pending_restart_lines(sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
-    offline_sites = (site for site in sites if condition_text.from_view(site).presence == conditions.OFFLINE)
+    offline_sites = (site for site in sites if site.presence == conditions.OFFLINE)
     lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
     yield from lines if every else lines[:NAMED]
     if not every and len(lines) > NAMED:
@@ -246,9 +244,6 @@ def _old_settings_lines(sites: Iterable[base.SiteView], *, every: bool) -> Itera
 
 
 def _format_stage_progress(following: base.NextRevision | None) -> str:
-    """Format the progress of a staged rollout. Return an empty string if the coordinator is too old to report the
-    progress.
-    """
     if following is None:
         return ""
     if not following.asked:  # no server runs the revision yet, for example because a window is closed
@@ -300,13 +295,6 @@ def _dependent_groups(view: base.StatusView) -> Iterator[str]:
     if view.dependent_groups:
         groups = (f"{name} ({reason})" for name, reason in view.dependent_groups.items())
         yield f"groups that stop without the coordinator: {wording.listing(groups, separator='; ')}"
-
-
-def _failed_jobs(view: base.StatusView) -> Iterator[str]:
-    if view.failed_jobs:
-        more = view.failed_jobs_count - len(view.failed_jobs[:NAMED])
-        names = ", ".join(view.failed_jobs[:NAMED]) + (f" {wording.and_more(more)}" if more else "")
-        yield f"failed jobs: {names}; see `tiercast jobs --failed`"
 
 
 _LEAVING_0_5 = "after resolving the warnings of `tiercast plan`, run `tiercast compat off`"

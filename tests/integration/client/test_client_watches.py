@@ -12,7 +12,6 @@ import threading
 import pytest
 
 import tiercast
-from coordinator.mic import dispatch
 from coordinator.mic.kv import previous_values
 from tests.support import conditions, direct_world, etcd_cluster
 from tiercast import aio, direct, transport
@@ -238,23 +237,6 @@ def test_a_change_whose_previous_value_is_unavailable_becomes_a_reset(system, mo
         monkeypatch.setattr(previous_values, "TRANSACTION_BYTES", 2)
     assert not next(client.watch("lost", revision=revision)).reset
     assert next(client.watch("lost", revision=revision, previous=True)).reset
-
-
-@on_both_paths
-def test_an_older_coordinator_serves_plain_watches_and_rejects_previous_values(system, monkeypatch, path):
-    decode = dispatch.decode
-
-    def decode_as_before(body, kind):
-        if b'"previous"' in body:
-            raise tiercast.UsageError("invalid request: Object contains unknown field `previous`")
-        return decode(body, kind)
-
-    monkeypatch.setattr(dispatch, "decode", decode_as_before)
-    client = system.client(path=path)
-    revision = client.put("older", "")
-    assert next(client.watch("older", revision=revision)).events
-    with pytest.raises(tiercast.RefusedError):
-        next(client.watch("older", revision=revision, previous=True))
 
 
 # --- reads in pages ---------------------------------------------------------------------------------------------------

@@ -146,7 +146,7 @@ def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
     assert waits(system) == 1
 
 
-def test_an_older_system_gets_no_request_for_its_endpoints_on_every_call(system, monkeypatch):
+def test_a_failed_request_for_the_endpoints_is_not_repeated_on_every_call(system, monkeypatch):
     monkeypatch.setattr(direct, "RETRY_S", 600)
     monkeypatch.setattr(direct, "RETRY_MAX_S", 600)
     monkeypatch.setattr(direct, "CALL_WAIT_S", WITHIN_S)  # the first call waits for the discovery

@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 
-import msgspec
 import pytest
 
 from coordinator.cli import exits
@@ -141,25 +140,6 @@ def test_a_replica_that_is_down_needs_no_turn_and_keeps_the_last_ready_one_up(se
 def reported_turns(service):
     table = service.system.mic.ctx.component(kv_readers.Reports).table
     return [entry.ack.turn for entry in list(table.by_folder[f"/kv/{service.folder}"].values())]
-
-
-def test_with_an_older_coordinator_the_replicas_warn_and_restart_together(service, monkeypatch):
-    names = set(readers.Ack.__struct_fields__) - {"turn", "ready_timeout_s"}
-    old = msgspec.defstruct("Ack", [(name, object, None) for name in names], forbid_unknown_fields=True)
-    decode = msgspec.json.decode
-
-    def decode_as_before(body, **options):
-        if options.get("type") is readers.Ack:
-            decode(body, type=old)
-        return decode(body, **options)
-
-    monkeypatch.setattr(msgspec.json, "decode", decode_as_before)
-    service.start("ab")
-    assert "older than 0.12.0" in service.processes["a"].stderr.readline()
-    service.put("new")
-    conditions.until(lambda: len(service.starts_with("new")) == 2)
-    service.open_gate("new")
-    assert all(one["restarts"] for one in service.await_readers("current", "current"))
 
 
 @pytest.mark.parametrize(

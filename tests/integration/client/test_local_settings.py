@@ -10,7 +10,6 @@ import time
 import types
 
 import anyio.from_thread
-import msgspec
 import pytest
 
 import tiercast
@@ -21,7 +20,6 @@ from nodeagent.servershell.local import local_keys, view_socket
 from tests.simulation.published_keys import SIGNER
 from tests.support import conditions, installation
 from tiercast import aio
-from tiercast.api import readers
 from tiercast.common import clock, limits
 from tiercast.settings import live, reports, sources
 
@@ -40,11 +38,9 @@ class Shop:
 
 
 class Agent:
-    rejects_timeouts = False
-
     def __init__(self, portal, folder):
         self.path, self.revision = str(folder / "view.sock"), 0
-        self.acks, self.is_old, self.roles = [], False, {"", "till"}
+        self.acks, self.refuses, self.roles = [], False, {"", "till"}
         self._portal, self._folder, self._published = portal, folder, ()
         self.start()
 
@@ -63,10 +59,8 @@ class Agent:
 
     def record(self, ack, _sender, _allowed):
         self.acks.append(ack)
-        if self.is_old:
-            raise tiercast.UsageError("the request must be one line of JSON (Object contains unknown field `ack`)")
-        if ack.ready_timeout_s and self.rejects_timeouts:
-            raise tiercast.UsageError("the request must be one line of JSON (Object contains unknown field)")
+        if self.refuses:
+            raise tiercast.UsageError("the report is refused")
         if ack.role not in self.roles:
             raise tiercast.NotAllowedError("the role in the report does not run as this user")
 
@@ -138,9 +132,11 @@ def test_a_program_acknowledges_to_its_agent_and_again_after_the_agents_restart(
     agent.await_ack(closed=True, rejected=0)
 
 
-def test_an_old_agent_gets_one_report_for_each_change_and_causes_no_warning(agent, local, caplog, monkeypatch):
+def test_an_agent_that_refuses_reports_gets_one_report_for_each_change_and_causes_no_warning(
+    agent, local, caplog, monkeypatch
+):
     monkeypatch.setattr(reports.readers, "REPORT_S", 3600)
-    agent.is_old, revisions = True, [agent.publish(10)]
+    agent.refuses, revisions = True, [agent.publish(10)]
     with local.settings("shop/", Shop) as settings:
         for price in (11, 12):
             agent.await_ack(revision=revisions[-1])
@@ -231,9 +227,11 @@ def test_a_stale_copy_is_used_and_explained(agent, local, monkeypatch):
     conditions.until(lambda: settings.error)
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_rejection_is_a_problem_of_the_role_until_the_settings_are_valid(agent, local, tmp_path, monkeypatch, is_old):
-    agent.is_old = is_old
+@pytest.mark.parametrize("refuses", [False, True])
+def test_a_rejection_is_a_problem_of_the_role_until_the_settings_are_valid(
+    agent, local, tmp_path, monkeypatch, refuses
+):
+    agent.refuses = refuses
     monkeypatch.setattr(reports, "REFUSED_S", 3600)
     monkeypatch.setenv(program_problems.STATE_VARIABLE, str(tmp_path))
     monkeypatch.setattr(reports, "program_name", lambda: "till")
@@ -262,9 +260,3 @@ def test_exec_follows_the_published_keys_and_reports_a_rejection(agent, tmp_path
             conditions.until(lambda: not program_problems.read(tmp_path))
         finally:
             process.terminate()
-
-
-def test_an_agent_that_knows_no_ready_timeout_gets_the_report_without_that_field(agent):
-    agent.rejects_timeouts = True
-    reports.AgentReports(agent.path, "shop", "").send(readers.Ack(prefix="shop/", id="a", ready_timeout_s=5.0))
-    assert [b"ready_timeout_s" in msgspec.json.encode(ack) for ack in agent.acks] == [True, False]

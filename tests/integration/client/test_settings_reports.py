@@ -245,7 +245,7 @@ def test_a_program_reports_to_a_new_leader_without_waiting_for_its_period(system
     await_states(system, folder, "current")
 
 
-def test_an_old_coordinator_gets_one_report_and_causes_no_error(client, folder, monkeypatch, caplog):
+def test_a_refused_report_is_not_repeated_and_causes_no_error(client, folder, monkeypatch, caplog):
     def refuse(_api, ack):
         sent.append(ack)
         raise tiercast.NotFoundError("a direct connection has no operation 'kv.ack'")

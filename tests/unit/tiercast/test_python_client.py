@@ -119,15 +119,6 @@ def test_a_registration_is_written_again_after_an_outage_and_revoked_at_the_end(
     assert any(request.path.endswith("leases/2/revoke") for request in api.asks)
 
 
-def test_a_registration_omits_its_mark_for_a_system_that_rejects_it():
-    lease = {"lease": 1, "ttl_s": 600, "left_s": 600, "revision": 1}
-    detail = "invalid request: Object contains unknown field `registration` - at `$.success[0]`"
-    api = Api(lease, api_client.ProblemError(api_client.Problem(code="usage", detail=detail)), lease)
-    with client_of(api).register("a", "1", ttl=600) as registration:
-        assert registration.alive
-    assert [b"registration" in request.body for request in api.asks[1:3]] == [True, False]
-
-
 def test_the_history_of_a_key_outside_the_prefixes_is_an_error():
     assert client_of(Api({"revision": 1, "recorded": True})).history("flags/a") == ()
     with pytest.raises(tiercast.NotFoundError):
@@ -143,20 +134,6 @@ def test_a_put_with_a_time_to_live_is_one_request():
     api = Api({"revision": 7})
     assert client_of(api).put("a", "1", ttl=5) == 7
     assert [msgspec.json.decode(ask.body)["success"][0]["ttl_s"] for ask in api.asks] == [5]
-
-
-def test_a_put_with_a_time_to_live_uses_a_lease_at_a_server_that_rejects_the_field():
-    api = Api(problem("usage"), {"lease": 3, "ttl_s": 5, "left_s": 5}, {"revision": 7})
-    assert client_of(api).put("a", "1", ttl=5) == 7
-    (put,) = msgspec.json.decode(api.asks[-1].body)["success"]
-    assert (put["lease"], "ttl_s" in put) == (3, False)
-
-
-def test_a_rejected_put_with_a_time_to_live_leaves_no_lease():
-    api = Api(problem("usage"), {"lease": 3, "ttl_s": 5, "left_s": 5}, problem("usage"), {"lease": 3})
-    with pytest.raises(tiercast.UsageError):
-        client_of(api).put("", "1", ttl=5)
-    assert api.asks[-1].path.endswith("leases/3/revoke")
 
 
 def test_the_key_of_an_item_is_its_name_whatever_the_value_is():

@@ -64,26 +64,15 @@ HALF_A_MINUTE = dt.timedelta(seconds=30)
         (list[Region] | None, {"f": '["eu"]'}, ["eu"]),
         (Annotated[Region, pydantic.Field(max_length=2)], {"f": "eu"}, Region("eu")),
         (pathlib.Path, {"f": "/srv"}, pathlib.Path("/srv")),
-        (bytes, {"f": "not base64"}, b"not base64"),
         (Annotated[bytes, pydantic.Field()], {"f": "aGk="}, b"aGk="),
         (pydantic.Base64Bytes, {"f": "aGk="}, b"hi"),
         (Mirror, {"f/ports": "[1]"}, Mirror([1])),
         (dict[str, Pool], {"f/a/idle": "30"}, {"a": Pool(idle=HALF_A_MINUTE)}),
     ],
 )
-def test_a_dataclass_with_one_constraint_reads_what_either_release_read(kind, texts, expected):
+def test_a_dataclass_with_one_constraint_reads_what_either_library_can_read(kind, texts, expected):
     settings, warnings = folders.load(mixed(kind), texts)
     assert (settings.f, type(settings.f), warnings) == (expected, type(expected), [])
-
-
-@pytest.mark.parametrize(
-    ("kind", "expected"), [(bytes, b"hi"), (Annotated[bytes, pydantic.Field(min_length=1)], b"aGk=")]
-)
-def test_bytes_that_the_releases_read_differently_draw_a_warning(kind, expected):
-    settings, (warning,) = folders.load(mixed(kind), {"f": "aGk="})
-    assert settings.f == expected
-    assert warning.startswith("Shop.f ")
-    assert "Annotated[bytes, pydantic.Field()]" in warning
 
 
 @pytest.mark.parametrize(
@@ -100,13 +89,15 @@ def test_bytes_that_the_releases_read_differently_draw_a_warning(kind, expected)
         (pydantic.create_model("Shop", f=(bytes, ...), size=(pydantic.PositiveInt, 1)), []),
     ],
 )
-def test_the_schema_command_warns_of_bytes_in_a_class_with_a_constraint(model, fields, monkeypatch, capsys):
+def test_plain_bytes_in_a_dataclass_with_a_constraint_are_rejected(model, fields, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "shop_settings", types.SimpleNamespace(Shop=model))
-    assert schema.main(["shop_settings:Shop"]) == 0
-    out, warnings = capsys.readouterr()
-    assert json.loads(out) == models.describe(model)
-    assert [line.split()[1] for line in warnings.splitlines()] == fields
-    assert warnings.count("`pydantic.Base64Bytes`") == len(fields)
+    assert schema.main(["shop_settings:Shop"]) == (64 if fields else 0)
+    _, printed = capsys.readouterr()
+    assert printed.split()[1:2] == fields
+    assert printed.count("`pydantic.Base64Bytes`") == len(fields)
+    if fields:
+        with pytest.raises(errors.UsageError, match="could be base64 or plain text"):
+            models.Model(model)
 
 
 @pytest.mark.parametrize(
@@ -154,9 +145,9 @@ def test_a_name_in_another_case_does_not_replace_the_exact_name(stray):
     assert folders.load(Open, {"inner/port": "80", "inner/PORT": stray})[0].inner.port == 80
 
 
-def test_a_name_in_another_case_counts_by_itself_with_a_warning():
-    settings, (warning,) = folders.load(Lenient, {"PORT": "80"})
-    assert (settings.port, "case_sensitive=True" in warning) == (80, True)
+def test_a_name_in_another_case_counts_by_itself():
+    settings, warnings = folders.load(Lenient, {"PORT": "80"})
+    assert (settings.port, warnings) == (80, [])
 
 
 def test_only_the_options_of_base_settings_are_forbidden_names():

@@ -215,9 +215,7 @@ async def view(runtime: runtimes.Runtime, place: str, *, document: bool) -> byte
 
 async def services(runtime: runtimes.Runtime, place: str, template: str) -> bytes:
     """Return the site's services of a role template, or all services."""
-    request = {"get": "services", "like": _check_template(template)}
-    with _translate_old_agent_error(request):
-        return await ask(runtime, place, request)
+    return await ask(runtime, place, {"get": "services", "like": _check_template(template)})
 
 
 def _check_template(template: object) -> str:
@@ -226,19 +224,6 @@ def _check_template(template: object) -> str:
             f"the name of a template must be printable text of at most {_TEMPLATE_CHARACTERS} characters"
         )
     return template
-
-
-@contextlib.contextmanager
-def _translate_old_agent_error(request: Mapping[str, object]) -> Iterator[None]:
-    try:
-        yield
-    except exceptions.UsageError as error:
-        if "like" not in request or "one line of JSON" not in error.message:
-            raise
-        raise exceptions.UsageError(
-            "the server agent is too old to list services",
-            hint="upgrade this server to Tiercast 0.7.0 or later",
-        ) from error
 
 
 def write_request(kind: str, key: str, value: str | bytes, wait_s: float) -> dict[str, object]:
@@ -394,10 +379,7 @@ class Sending:
             except exceptions.TiercastError as error:
                 if unknown_outcome is not None:
                     raise unknown_outcome from error
-                if "request" not in origin or not isinstance(error, exceptions.UsageError):
-                    raise
-                origin = {}  # an agent of release 0.5.0 rejects the new fields
-                continue
+                raise
             await self._runtime.sleep(_RESEND_S)
 
     def _with_retry_hint(self, error: exceptions.TiercastError) -> exceptions.TiercastError:
@@ -467,8 +449,7 @@ class Watch:
                 if self._exchange is None:
                     self._exchange = Exchange(self._runtime, self._socket_path, None)
                     await self._exchange.send(self._request)
-                with _translate_old_agent_error(self._request):
-                    line = await self._exchange.line()
+                line = await self._exchange.line()
             except exceptions.UnreachableError as error:
                 self.close()
                 if not self._has_responded:

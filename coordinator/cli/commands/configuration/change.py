@@ -18,7 +18,6 @@ from coordinator.cli import (
 )
 from coordinator.cli.commands.configuration import in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import findings, plan_text, printing, releases, rollouts
-from coordinator.config.changes import removal_guard
 from coordinator.support import trace_context
 from tiercast import errors
 from tiercast.api import base
@@ -34,27 +33,6 @@ SINCE = "tiercast diff --full"
 """The command that compares the active revision with the previous one."""
 ABORT = "tiercast rollout abort"
 """The command that undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
-
-_OMITTABLE_FIELDS = {
-    "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
-    "at_once": (True,),
-}
-"""Fields that can be omitted for an older coordinator without changing the request's meaning, provided that they
-have one of these values.
-"""
-
-
-def _without_unknown_field(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
-    """Return the request without the field that an older coordinator rejected as unknown. Return None if the
-    error has another cause, or if omitting the field would change the request's meaning.
-    """
-    field = api_client.unknown_field(refused)
-    if field is None or field not in _OMITTABLE_FIELDS:
-        return None
-    request = msgspec.json.decode(ask.body)
-    if request.pop(field, None) not in _OMITTABLE_FIELDS[field]:
-        return None
-    return msgspec.structs.replace(ask, body=msgspec.json.encode(request))
 
 
 def _has_explicit_timeout() -> bool:
@@ -140,22 +118,9 @@ class ChangeSubmitter:
         self._confirm_s = request.get("confirm_s", 0.0)
         self._is_urgent = bool(request.get("urgent"))
         self._leaves_waiting = self._is_urgent or bool(request.get("skip_frozen"))
-        if "to" not in request and rollout_options.has_only_keep(request):
-            self._require_keep_support(path, request, named)
         if request.get("urgent") and self.undo == ChangeSubmitter.undo:  # a plain rollback would end every window
             self.undo += " --urgent"
         return self._send_with_retries(self._console.build_post(path, request), named)
-
-    def _require_keep_support(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> None:
-        """Raise `UsageError` if the coordinator would ignore `--keep`. Such a coordinator has no forecasts either."""
-        ask = self._console.build_post(path, request | {"dry_run": True})
-        response = msgspec.json.decode(self._send_with_retries(ask, named).body)
-        applied = response.get("applied", response)  # the response for a secret contains that of its change
-        if applied is not None and applied.get("forecast") is None:
-            raise errors.UsageError(
-                "this coordinator observes --keep only with --stages",
-                hint=f"add stages, for example `--stages 1,10%,rest`, or {api_client.OLDER}",
-            )
 
     def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
@@ -356,20 +321,12 @@ class ChangeSubmitter:
                 return plan.send_document(self._client, ask, source)
             except errors.TiercastError as error:
                 code = api_client.code_of(error)
-                if (fallback := _without_unknown_field(ask, error)) is not None:
-                    ask = fallback
-                    continue
                 if self._is_urgent and code == errors.BusyError.code and self._console.clock.monotonic() < copied_by:
                     self._console.progress(error.message)  # a repair waits for the copies of the store
                     self._console.sleep(AGAIN_PAUSE_S)
                     continue
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in errors.TEMPORARY:
-                    if api_client.unknown_field(error) is not None:
-                        error.hint = (
-                            "the coordinator runs an older version; omit the option that it does not know, or "
-                            f"{api_client.OLDER}"
-                        )
                     raise
                 if self._console.clock.monotonic() >= end:
                     raise lost from None
@@ -420,7 +377,7 @@ class ChangeSubmitter:
             )
         if view and view.change:
             self._console.message(releases.status_sentence(view.change, view.releases))
-        elif view and waited.exit is exits.Exit.OK and view.state == "running":  # an older coordinator
+        elif view and waited.exit is exits.Exit.OK and view.state == "running":
             servers = printing.count(view.reachable - view.ready, "server")
             self._console.message(f"{servers} will restart later, as `tiercast status` shows")
 

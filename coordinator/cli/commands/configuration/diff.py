@@ -101,12 +101,9 @@ def _previous_revision(client: api_client.Client) -> int:
     """Return the revision that the active one replaced."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((item for item in view.revisions if item.state == "active"), None)
-    if active is not None and active.parent:
-        return active.parent
-    older = [item.version.revision for item in view.revisions if active and item.version < active.version]
-    if not older:
+    if active is None or not active.parent:
         raise errors.NotFoundError(
             "there is no revision before the active one",
             hint="pass the revision to compare with; run `tiercast history` to list the revisions",
         )
-    return older[0]
+    return active.parent

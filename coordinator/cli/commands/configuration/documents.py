@@ -5,7 +5,7 @@ for an application's section, and `upload` saves a draft on the coordinator.
 import click
 import msgspec
 
-from coordinator.cli import application_filter, exits, options, session, sources, token_rights
+from coordinator.cli import exits, options, session, sources, token_rights
 from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.config import altered, equivalence, model, reading, release_labels, rollout_settings
@@ -84,9 +84,7 @@ def _validate_section(console: session.Session, files: tuple[str, ...], applicat
     else:
         headers = {"Content-Type": api_client.JSON}
         request = api_client.Ask(method="POST", path=f"{api_client.CFG}/validate", body=body, headers=headers)
-        with application_filter.explain_rejection():
-            result = console.client().call(request).as_(base.Validated)
-        application_filter.require_confirmed(application, result.application)
+        result = console.client().call(request).as_(base.Validated)
         is_valid, reported = result.valid, result.findings
     warning_suffix = f", {printing.count(len(reported), 'warning')}" if reported else ""
     verdict = f"valid: application {application}{warning_suffix}" if is_valid else findings.summary(reported)

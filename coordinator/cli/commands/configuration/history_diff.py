@@ -1,7 +1,5 @@
 """Implements `history --diff`, which shows how each revision differs from the revision that it replaced."""
 
-from collections.abc import Sequence
-
 import msgspec
 
 from coordinator.cli import exits, session
@@ -20,34 +18,18 @@ def print_history(
     """Print each revision with its changes. `answer` is a page of the history."""
     view = answer.as_(base.HistoryView)
     if form in {"json", "yaml"}:
-        result = [_difference(client, entry) for entry in _with_parents(view.revisions) if entry.parent]
+        result = [_difference(client, entry) for entry in view.revisions if entry.parent]
         whole = msgspec.json.decode(answer.body, type=dict[str, msgspec.Raw])
         whole["differences"] = msgspec.Raw(msgspec.json.encode([msgspec.Raw(entry.body) for entry in result]))
         console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "")
         return exits.Exit.OK
-    for number, item in enumerate(releases.one_per_release(_with_parents(view.revisions))):
+    for number, item in enumerate(releases.one_per_release(view.revisions)):
         if number:
             console.say("")
         _print_revision(console, client, item)
     if view.next:
         console.message(f"more: tiercast history{releases.app_option_text((application,))} --diff --before {view.next}")
     return exits.Exit.OK
-
-
-def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.RevisionView]:
-    """Fill in the parent of each revision, because release 0.1.0 does not report parents. A revision's parent is
-    the revision that it replaced.
-
-    The function assumes that the parent is the nearest earlier revision in the list. Revisions that were only
-    prepared are skipped.
-    """
-    if any(item.parent for item in revisions):
-        return revisions
-    result, parent = list[base.RevisionView](), 0
-    for item in reversed(revisions):
-        result.append(msgspec.structs.replace(item, parent=parent))
-        parent = parent if item.state == "prepared" else item.version.revision
-    return result[::-1]
 
 
 def _print_revision(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:

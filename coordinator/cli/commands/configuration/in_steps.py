@@ -45,9 +45,7 @@ options = shared_options.combine(
 def migration_request_fields(
     planned: base.Planned | None, step: int | None, strand: tuple[str, ...]
 ) -> Mapping[str, Any]:
-    """Return the migration fields of the request. The fields are omitted for a change with a single step, because
-    an older coordinator rejects them.
-    """
+    """Return the migration fields of the request, or none for a change with a single step."""
     if step is None and not strand and (planned is None or not planned.steps):
         return {}
     return {"steps": step or ALL, "strand": strand}

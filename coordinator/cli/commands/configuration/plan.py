@@ -83,19 +83,11 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
 
 
 def request_plan(client: api_client.Client, named: sources.DocumentRef, fields: dict[str, Any]) -> api_client.Answer:
-    """Request a plan from the coordinator. The default stages are omitted for an older coordinator, which does
-    not accept them.
-    """
     body = msgspec.json.encode({"source": named, **fields})
     ask = api_client.Ask(
         method="POST", path=f"{api_client.CFG}/plan", body=body, headers={"Content-Type": api_client.JSON}
     )
-    try:
-        return send_document(client, ask, named)
-    except errors.TiercastError as error:
-        if not fields.get("stages_default") or api_client.code_of(error) != errors.UsageError.code:
-            raise
-    return request_plan(client, named, {key: fields[key] for key in fields.keys() - {"stages", "stages_default"}})
+    return send_document(client, ask, named)
 
 
 def full_plan_command(source: tuple[str, ...], application: str = "") -> str:

@@ -63,29 +63,16 @@ def require_terminal_or_yes(console: session.Session, choice: ChangeOptions) -> 
 def fetch_plan(
     client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any] | None = None
 ) -> base.Planned:
-    """Return the coordinator's plan. If an older coordinator rejects rollout options in a plan request, request
-    the plan without them.
-    """
-    try:
-        return plan.request_plan(client, named, rollout or {}).as_(base.Planned)
-    except errors.TiercastError as error:
-        if not rollout or "application" in rollout or api_client.unknown_field(error) is None:
-            raise
-    return plan.request_plan(client, named, {}).as_(base.Planned)
+    return plan.request_plan(client, named, rollout or {}).as_(base.Planned)
 
 
 def fetch_rollback_plan(client: api_client.Client, named: sources.DocumentRef, rollout: dict[str, Any]) -> base.Planned:
     """Return the coordinator's plan for a rollback, which ignores the stages and the windows of the document."""
-    try:
-        return plan.request_plan(client, named, {**rollout, "rollback": True}).as_(base.Planned)
-    except errors.TiercastError as error:
-        if "application" in rollout or api_client.unknown_field(error) is None:
-            raise
-    return fetch_plan(client, named, {"at_once": True})  # how an older coordinator rolls back
+    return fetch_plan(client, named, {**rollout, "rollback": True})
 
 
 class _PlanRemovals(msgspec.Struct, frozen=True):
-    """The parts of a plan that list what the change removes and renames. An older coordinator does not report them."""
+    """The parts of a plan that list what the change removes and renames."""
 
     removals: removal_guard.Removals = removal_guard.Removals()
     renames: tuple[identities.InferredRename, ...] = ()

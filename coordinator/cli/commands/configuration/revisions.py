@@ -81,11 +81,7 @@ def _fetch_history(client: api_client.Client, path: str, *, with_reasons: bool) 
     answer = client.call(api_client.Ask(path=path))
     outcomes = {one.outcome for one in answer.as_(base.HistoryView).revisions}
     if with_reasons and outcomes & {"aborted", "reverted", "failed"}:
-        try:
-            return client.call(api_client.Ask(path=f"{path}&reasons=true"))
-        except errors.TiercastError as error:
-            if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
-                raise  # otherwise the system is too old to have recorded reasons
+        return client.call(api_client.Ask(path=f"{path}&reasons=true"))
     return answer
 
 

@@ -177,13 +177,9 @@ def abort(console: session.Session, client: api_client.Client, revision: int, fo
 
 
 def preview_abort(console: session.Session, client: api_client.Client, revision: int) -> None:
-    """Print the restarts that aborting the rollout of a revision would cause. An older coordinator cannot say."""
+    """Print the restarts that aborting the rollout of a revision would cause."""
     body = {"revision": revision, "any_kind": True, "dry_run": True}
-    try:
-        _print_forecast(console, client.call(console.build_post(f"{stages_wait.PATH}/abort", body)))
-    except errors.TiercastError as error:
-        if api_client.unknown_field(error) is None:
-            raise
+    _print_forecast(console, client.call(console.build_post(f"{stages_wait.PATH}/abort", body)))
 
 
 def _warn_about_offline_sites(console: session.Session, response: api_client.Answer) -> None:

@@ -82,8 +82,6 @@ COMMON = ("--urgent", "--now", "--stages", "--auto-revert", "--confirm")
 def pop_request_fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
-
-    Only the options that were given are sent, because an older coordinator rejects fields that it does not know.
     """
     given_values = {name: values.pop(name) for name in _FLAGS}
     request = {name: value for name, value in given_values.items() if value is not None and value is not False}
@@ -127,11 +125,6 @@ def _check(request: dict[str, Any], *, runs: bool) -> None:
         )
     if request.keys() >= {"window", "at_once"}:
         raise errors.UsageError("--window and --now cannot be combined")
-
-
-def has_only_keep(request: dict[str, Any]) -> bool:
-    """Return whether a request sets `keep` without an option that coordinators before version 0.5.0 need for it."""
-    return "keep" in request and request.keys().isdisjoint({"stages", "by", "window", "urgent"})
 
 
 def extract_from_request(request: dict[str, Any]) -> dict[str, Any]:

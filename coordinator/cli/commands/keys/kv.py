@@ -30,8 +30,8 @@ copies of the purged values may remain:
   - in backups and snapshots, and in files that `kv export` or `kv render` has written
   - in the store's recent revisions, which `kv get --rev` reads until the store compacts them
   - in the store's files on disk, until they are rewritten
-  - if a key is published: on offline servers until they reconnect, in the files of servers before version 0.9.0,
-    in exported bundles, and in the recent revisions of a site relay's etcd port
+  - if a key is published: on offline servers until they reconnect, in exported bundles, and in the recent
+    revisions of a site relay's etcd port
   - in the programs that have read or watched a key, in their caches, and in the last good settings of roles
 if a value was a password or another secret, change it now"""
 _OTHER_COMMANDS = {

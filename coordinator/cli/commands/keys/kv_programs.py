@@ -129,13 +129,6 @@ def start_forwarding_signals(
         yield command, received
 
 
-@contextlib.contextmanager
-def forward_signals(command: "user_command.UserCommand", *, terminal: bool) -> Iterator[list[int]]:
-    """Like `start_forwarding_signals`, for a command that is already running. Earlier releases offered this form."""
-    with start_forwarding_signals(contextlib.nullcontext(command), terminal=terminal) as (_, received):
-        yield received
-
-
 def ignoring_relayed_signals() -> contextlib.AbstractContextManager[None]:
     """Survive the `RELAYED` signals between two runs of a program. Unlike SIG_IGN, this is not inherited."""
     return _signal_handler(lambda *_: None, *RELAYED)

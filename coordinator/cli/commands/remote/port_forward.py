@@ -17,7 +17,6 @@ import struct
 import threading
 
 import click
-import msgspec
 
 from coordinator.cli import exits, interrupts, options, session
 from coordinator.cli.commands.remote import inputs, sessions
@@ -192,13 +191,7 @@ class Forwarder:
 
 
 def _connect(api: sessions.Sessions, request: remote.Connect) -> remote.Session:
-    try:
-        answer = api.post("connect", request)
-    except errors.TiercastError as error:
-        if api_client.unknown_field(error) != "half_close":
-            raise
-        answer = api.post("connect", msgspec.structs.replace(request, half_close=False))  # an older system
-    return answer.as_(remote.Sessions).sessions[0]
+    return api.post("connect", request).as_(remote.Sessions).sessions[0]
 
 
 def _pass_on(connection: socket.socket, view: remote.Session) -> bool:

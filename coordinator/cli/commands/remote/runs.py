@@ -78,11 +78,6 @@ class Run:
             for server in servers:
                 self.results[server].state = results.NOT_STARTED
                 del self._offsets[server]
-            if (
-                self._request.unlimited and api_client.unknown_field(error) == "unlimited"
-            ):  # the coordinator or the web role is older
-                self._request = msgspec.structs.replace(self._request, unlimited=False)
-                return False
             if self._offsets and api_client.code_of(error) in errors.TEMPORARY:
                 return False
             raise

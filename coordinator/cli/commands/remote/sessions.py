@@ -39,15 +39,7 @@ class Sessions:
         except UnicodeEncodeError:
             raise errors.UsageError("the arguments must be valid UTF-8") from None
         ask = self._console.build_post(f"{EXEC}/{action}", body)
-        try:
-            return self._client.call(msgspec.structs.replace(ask, timeout_s=timeout_s))
-        except errors.TiercastError as error:
-            if api_client.unknown_field(error) not in {"stdin", "separate_stderr", "role"}:
-                raise
-            raise errors.RefusedError(
-                "the system runs an older version that does not support -i, --raw or --as",
-                hint="upgrade the servers that run the roles of type ws and mic",
-            ) from None
+        return self._client.call(msgspec.structs.replace(ask, timeout_s=timeout_s))
 
     def read(
         self, offsets: Mapping[str, int], *, stop: bool = False, wait_s: float = WAIT_S

@@ -16,7 +16,6 @@ from coordinator.cli.commands.remote import progress, sessions
 from tiercast import errors
 from tiercast.api import exec_messages, remote
 from tiercast.common import redaction, units
-from tiercast.connection import api_client
 
 
 def upload(console: session.Session, source: str, destination: tuple[str, str], on: str, timeout_s: float) -> None:
@@ -67,18 +66,7 @@ class Upload:
         )
 
     def _open(self, api: sessions.Sessions) -> remote.Session:
-        request = msgspec.structs.replace(self._request, id=api.id)
-        try:
-            return self._progress.open(api, "put", request)
-        except errors.TiercastError as error:
-            if api_client.unknown_field(error) != "mode":
-                raise
-        if exec_messages.is_private(request.mode):
-            raise errors.RefusedError(
-                f"the system runs an older version, which would let every user of the server read {request.name}",
-                hint="upgrade the servers, or make the file readable with `chmod go+r` if it is not private",
-            )
-        return self._progress.open(api, "put", msgspec.structs.replace(request, mode=exec_messages.ANY_MODE))
+        return self._progress.open(api, "put", msgspec.structs.replace(self._request, id=api.id))
 
     def _attempt(self) -> remote.Session:
         api, offset, is_closed = sessions.Sessions(self._console, self._client), 0, False

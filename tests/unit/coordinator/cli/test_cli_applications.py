@@ -254,18 +254,6 @@ FILTERED = {
 }
 
 
-@pytest.mark.parametrize("rejects", [True, False])
-@pytest.mark.parametrize("command", FILTERED)
-def test_a_coordinator_that_rejects_or_ignores_the_application_gets_no_further(cli, tmp_path, command, rejects):
-    (file := tmp_path / "signs.yaml").write_text("applications: {signs: {}}")
-    if rejects:
-        cli.system.answers[FILTERED[command]] = base.Problem("usage", "Object contains unknown field `application`")
-    done = cli.run(*command.replace("FILE", str(file)).split(), "--app", "signs")
-    assert (done.exit, done.out, "too old" in done.stderr) == (64, "", True)
-    assert requests(cli, FILTERED[command])[-1]["application"] == "signs"
-    assert requests(cli, Verb.RESTART) == requests(cli, Verb.LOG) == requests(cli, Verb.EVENTS) == []
-
-
 def test_the_event_stream_of_an_application_omits_other_applications(cli):
     cli.system.answers[Verb.PAST_EVENTS] = views.PastEventsView((), 0, 0.0, application="signs")
     owners = (("shop",), ("shop", "signs"), (), ("shop",))

@@ -88,7 +88,6 @@ def listed(*unused):
         (("--unused",), "n\n", [listed("shop/1")], True, []),
         (("--unused",), "", [listed("shop/1")], False, []),
         (("--unused",), "", [listed()], True, []),
-        (("--unused", "--yes"), "", [replace(listed(), unused=None)], False, []),
         (("--unused", "--yes", "shop/2"), "", [listed("shop/1")], False, []),
         ((), "", [listed("shop/1")], False, []),
     ],

@@ -52,7 +52,11 @@ AWAY = errors.UnreachableError("no answer from https://127.0.0.1:8443: connectio
 IN_STAGES = msgspec.structs.replace(
     fake_mic.STATUS,
     rollout=fake_mic.rollout("converged", ready=5, reachable=5, asked=5),
-    sites=(base.SiteView("north", "failed", {"converged": 5, "failed": 1}, ()),),
+    sites=(
+        base.SiteView(
+            "north", "failed", {"converged": 5, "failed": 1}, (), health="failed", presence="online", ready=5
+        ),
+    ),
     parked=(),
     staged=43,
     next_revision=base.NextRevision(

@@ -221,33 +221,7 @@ def test_a_site_goes_only_with_a_number_also_with_yes(cli: terminal.Terminal) ->
     assert cli.system.request(Verb.ROLLBACK).allow_removals == 3
 
 
-def test_the_guard_is_omitted_for_a_system_that_does_not_know_it(cli: terminal.Terminal) -> None:
-    older = base.Problem("syntax", "the body cannot be used: Object contains unknown field `allow_removals`")
-    good = cli.system.answers[Verb.APPLY]
-    cli.system.answers[Verb.APPLY] = [older, good]
-    assert cli.run("apply", "system.yaml", "--yes").exit == 0
-    assert cli.system.request(Verb.APPLY).allow_removals == removal_guard.UNSAID
-    cli.system.answers[Verb.APPLY] = [older, good]
-    assert cli.run("apply", "system.yaml", "--dry-run").exit == 0
-    assert cli.run("apply", "system.yaml", "--yes", "--now").exit == 0
-    assert cli.system.request(Verb.APPLY).at_once
-    cli.system.answers[Verb.APPLY] = older
-    assert cli.run("apply", "system.yaml", "--yes", "--allow-removals", "3").exit != 0
-
-
 @pytest.mark.parametrize("text", ["", "25:00", "soon", "99999999-01-01", "2026-13-01", "0s", "18.30", "2026", "90"])
 def test_what_is_no_moment_is_refused(text: str) -> None:
     with pytest.raises(errors.UsageError):
         until.to_request_fields(text, 0.0)
-
-
-def test_the_history_of_a_system_that_names_no_parents_is_compared_in_its_order(
-    cli: terminal.Terminal,
-) -> None:
-    newest, first = fake_mic.GOOD[Verb.HISTORY].revisions
-    waiting = msgspec.structs.replace(newest, version=names.Version(1, 43), state="prepared")
-    cli.system.answers[Verb.HISTORY] = base.HistoryView((waiting, newest, first), 0)
-    done = cli.run("history", "--diff")
-    assert done.out.count("no longer kept") == 1
-    request = cli.system.request(Verb.DIFF)
-    assert (request.old.revision, request.new.revision) == (41, 42)

@@ -148,8 +148,6 @@ def test_a_watch_prints_previous_values_on_request(cli, option):
     assert done.out == "42  was     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
     assert cli.system.request(Verb.KV_WATCH).previous
     assert cli.run("kv", "watch", "app/leader", "--previous", "--", "true").exit == 64
-    cli.system.answers[Verb.KV_WATCH] = base.Problem("usage", "unknown parameter 'previous'")
-    assert "older version" in cli.run("kv", "watch", "app/leader", "--previous").stderr
 
 
 def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> None:

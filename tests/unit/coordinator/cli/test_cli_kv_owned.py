@@ -273,15 +273,6 @@ def test_wait_succeeds_only_with_a_complete_count(cli, states, waiting, code):
     assert cli.run("kv", "apply", "-", "app/", "--yes", "--wait", stdin=b"a: 1").exit == code
 
 
-@pytest.mark.parametrize("detail", ["no such verb", "there is nothing at /api/admin/v1/kv/schemas"])
-def test_an_older_system_gets_no_guard_and_no_schema(cli, tmp_path, detail):
-    cli.system.answers |= {V.KV_SCHEMAS: base.Problem("not_found", detail), V.KV_TXN: kv.Done(revision=50)}
-    done = cli.run("kv", "apply", "-", "app/", "--yes", "--prune", stdin=b"a: 1")
-    assert (done.exit, "older system" in done.stderr, cli.system.request(V.KV_TXN).folder) == (0, True, msgspec.UNSET)
-    (schema := tmp_path / "schema.json").write_text("{}")
-    assert cli.run("kv", "apply", "-", "app/", "--yes", "--schema", str(schema), stdin=b"a: 1").exit == 4
-
-
 def test_a_rewind_warns_of_a_wrong_clock_before_it_asks(cli):
     past = msgspec.structs.replace(fake_mic.GOOD[V.KV_PAST], time_warning="times run backwards")
     cli.system.answers |= {V.KV_PAST: past, V.KV_TXN: kv.Done(revision=50)}

@@ -264,22 +264,6 @@ def test_any_other_template_gets_the_provided_names(text, expected):
 
 
 @pytest.mark.parametrize(
-    "text",
-    [
-        "{{ site | default('own') }}",
-        "{{ site.name if site is defined else 'own' }}",
-        "{{ (site | default({'name': 'own'})).name }}",
-    ],
-)
-def test_a_name_on_which_releases_disagree_gets_a_warning_whose_lines_settle_it(text):
-    text = "{% if false %}{% set site = 1 %}{% endif %}" + text
-    (warning,) = render(text).ambiguities
-    settled = [render(line + text) for line in re.findall(r"`(\{%.*?%\})`", warning)]
-    assert [(one.text, one.ambiguities, one.warnings) for one in settled] == [("own", (), ()), ("b001", (), ())]
-    assert render(text).warnings == ()
-
-
-@pytest.mark.parametrize(
     ("expression", "expected", "warnings"),
     [
         ("key('empty') | int", "0", 1),

@@ -36,13 +36,3 @@ def test_an_install_line_for_a_server_that_the_document_lacks_has_a_warning(cli)
     done = cli.run("token", "create", "--install", "--server", "b02-a")
     assert (done.exit, "no server 'b02-a'; did you mean 'b002-a'?" in done.stderr) == (0, True)
     assert "warning" not in cli.run("token", "create", "--install", "--server", "b002-a").stderr
-
-
-def test_an_older_coordinator_cannot_refresh(cli):
-    done = cli.run("upgrade", "refresh", "--yes")
-    assert (done.exit, "upgrade the coordinators first" in done.stderr) == (4, True)
-
-
-def test_an_upgrade_fails_if_its_refresh_could_not_be_requested(cli):
-    done = cli.run("upgrade", "0.4.1", "--refresh", "--yes", "--wait", "none")
-    assert (done.exit, "run `tiercast upgrade refresh`" in done.stderr) == (6, True)

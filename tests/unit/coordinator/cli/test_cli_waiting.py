@@ -217,11 +217,10 @@ def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(cli):
     ("numbers", "code", "closing"),
     [
         ({"scheduled": 2}, 0, "scheduled: revision 42"),
-        ({"scheduled": None}, 0, "scheduled: revision 42"),
         ({"scheduled": 1}, 6, "running: revision 42"),
         ({"scheduled": 1, "state": "failed"}, 5, "failed: revision 42"),
     ],
-    ids=["stored", "older coordinator", "waits with the previous revision", "failed"],
+    ids=["stored", "waits with the previous revision", "failed"],
 )
 def test_wait_scheduled_succeeds_once_the_waiting_servers_have_stored_the_revision(cli, numbers, code, closing):
     cli.system.answers[ROLLOUT] = [msgspec.structs.replace(RUNNING, waiting_for_window=2, **numbers)]

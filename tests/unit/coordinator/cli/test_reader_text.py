@@ -69,7 +69,6 @@ def test_equal_reasons_share_a_line_and_offline_servers_are_unknown(cli):
         (listing(till(1, "failed", reason="region is missing")), 0, "b001-a: region is missing"),
         (listing(till(1, "down", pid=0)), 0, "not running: till on b001-a"),
         (listing(till(1, "unknown", pid=0)), 0, "no report from till on b001-a"),
-        (listing(till(1), servers=None), 0, "coordinator older than 0.11.0"),
     ],
 )
 def test_everything_that_is_not_confirmed_is_named(cli, state, code, line):

@@ -1,8 +1,5 @@
 """The states in the list of services, from a worker process's ack to another server's list."""
 
-import concurrent.futures
-import socket
-
 import msgspec
 import pytest
 
@@ -15,9 +12,7 @@ from nodeagent.servershell.services import own_services, site_peers
 from nodeagent.supervision import machine
 from tests.support import artifact_worker
 from tests.unit.nodeagent.servershell import application_server
-from tiercast import errors
 from tiercast.api import service_messages
-from tiercast.connection import local_socket
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
 OLD, NEW = (msgspec.structs.replace(artifact_worker.OLD, params={"port": port}) for port in (8000, 8001))
@@ -125,22 +120,3 @@ def test_the_plan_names_the_standby_group_of_each_instance():
         expand({"n2": "10.2.0.12"}, roles | {"shop": {"like": "shop"}}), "n2", "north"
     )
     assert plan.groups == {"db1": "group:dbs", "db2": "group:dbs"}
-
-
-def test_a_client_says_that_an_older_agent_must_be_upgraded(tmp_path):
-    path = str(tmp_path / "view.sock")
-
-    def reject(listener):
-        with listener.accept()[0] as connection:
-            connection.recv(1024)
-            connection.sendall(b'{"error":"the request must be one line of JSON, such as ...","code":"usage"}\n')
-
-    with (
-        socket.create_server(path, family=socket.AF_UNIX) as listener,
-        concurrent.futures.ThreadPoolExecutor() as pool,
-    ):
-        for request in (local_socket.services, lambda path: next(local_socket.watch_services(path))):
-            pool.submit(reject, listener)
-            with pytest.raises(errors.UsageError) as rejected:
-                request(path)
-            assert "0.7.0" in rejected.value.hint

@@ -58,13 +58,6 @@ def test_a_request_without_a_response_is_repeated_under_the_same_name_and_the_ne
     assert requests[1]["request"] != requests[2]["request"]
 
 
-def test_a_request_to_an_agent_that_cannot_recognise_a_repetition_is_not_repeated(scripted):
-    send, requests = scripted([[UNKNOWN_FIELD]], [[]])
-    with pytest.raises(exceptions.UnknownOutcomeError):
-        send()
-    assert sorted(requests[1]) == ["encoding", "key", "value", "wait_s", "write"]
-
-
 def test_a_rejection_after_a_lost_response_leaves_the_outcome_unknown(scripted):
     send, _requests = scripted([[]], [[{"error": "denied", "code": "not_allowed"}]])
     with pytest.raises(exceptions.UnknownOutcomeError):

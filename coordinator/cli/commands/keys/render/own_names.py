@@ -1,11 +1,9 @@
 """Finds the provided names that a template of `kv render` uses as its own variables. The module is pure.
 
-`server`, `site`, `env` and `dirs` were undefined in 0.7.0, so a template could set one under a condition and fall back
-with `default`. Such a name stays undefined if the template assigns it, tests it, and never uses it in the documented
-way. A test or a use does not count if it can only see a local variable, such as that of a loop.
+`server`, `site`, `env` or `dirs` stays undefined if the template assigns it, tests it, and never uses it in the
+documented way. A test or a use does not count if it can only see a local variable, such as that of a loop.
 """
 
-import itertools
 from collections.abc import Iterable, Iterator, Mapping
 
 from jinja2 import nodes
@@ -16,11 +14,11 @@ _TESTS = frozenset({"d", "default", "defined", "undefined"})
 _ON_EACH_ITEM = frozenset({"map", "reject", "select"})
 
 
-def find(tree: nodes.Template) -> tuple[frozenset[str], list[str]]:
-    """Return those of `NAMES` that are the template's own, and a warning for each on which releases disagree."""
+def find(tree: nodes.Template) -> frozenset[str]:
+    """Return those of `NAMES` that are the template's own."""
     assigned = NAMES & (_targets(tree) | {macro.name for macro in tree.find_all(nodes.Macro)})
     if not assigned:
-        return frozenset(), []
+        return frozenset()
     unbound = {id(name) for name in _unbound_names([tree], frozenset())}
     sources: dict[str, list[nodes.Node]] = {}
     for target, value in _assignments(tree):
@@ -31,24 +29,10 @@ def find(tree: nodes.Template) -> tuple[frozenset[str], list[str]]:
 
     checks: list[nodes.Filter | nodes.Test] = [*tree.find_all(nodes.Filter), *tree.find_all(nodes.Test)]
     tested, uses = [check.node for check in checks if _is_test_of_definition(check)], list(_documented_uses(tree))
-    own = frozenset(
+    return frozenset(
         name
         for name in assigned
         if reaches(name, tested) and not reaches(name, (one for one in uses if one.name == name))
-    )
-    tested += [one.node for one in tested if isinstance(one, nodes.Getattr | nodes.Getitem)]
-    statements = (node for node in tree.body if not isinstance(node, nodes.Output) or node.find(nodes.Name))
-    leading = itertools.takewhile(lambda node: isinstance(node, nodes.Assign), statements)
-    settled = _targets(*(node for node in leading if not (node.find(nodes.Filter) or node.find(nodes.Test))))
-    ambiguous = sorted(name for name in (assigned & _PLACES) - settled if reaches(name, tested))
-    return own, [_describe_ambiguity(name, own) for name in ambiguous]
-
-
-def _describe_ambiguity(name: str, own: frozenset[str]) -> str:
-    return (
-        f"until the template assigns `{name}`, it was undefined in version 0.7.0 and this machine's {name} in 0.8.0, "
-        f"and is now as in {'0.7.0' if name in own else '0.8.0'}; to choose, begin the template with "
-        f"`{{% set {name} = undefined %}}` or `{{% set {name} = {name} if {name}.name %}}`"
     )
 
 

@@ -220,7 +220,7 @@ class Renderer:
 
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
-        printed = (*warnings, *dict.fromkeys(one for result in results for one in result.ambiguities))
+        printed = warnings
         if self._folder and not self._folder.values:
             printed += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
         for warning in printed:

@@ -384,10 +384,7 @@ class Local(Source):
         return instances
 
     def look_up_service(self, name: str) -> service_messages.NameLookup:
-        try:
-            return local_socket.read_names(self._socket, name).lookup
-        except errors.UsageError:  # an agent before 0.8.0 cannot confirm the name, so the template gets its warning
-            return service_messages.NameLookup()
+        return local_socket.read_names(self._socket, name).lookup
 
     def find_unknown_sites(self, sites: str) -> list[tuple[str, str]]:
         own = self.read_place()[1]

@@ -32,8 +32,6 @@ class Rendered(msgspec.Struct, frozen=True):
     text: str
     warnings: tuple[str, ...]
     empty_prefixes: tuple[str, ...] = ()
-    ambiguities: tuple[str, ...] = ()
-    """Warnings about what releases render differently. They must not fail `--strict`, which has passed with both."""
 
 
 def render(
@@ -76,7 +74,7 @@ def _explain(error: Exception) -> tuple[str, str]:
 
 
 @functools.lru_cache(64)
-def _compile(text: str) -> tuple[jinja2.Template, tuple[int, ...], tuple[frozenset[str], list[str]]]:
+def _compile(text: str) -> tuple[jinja2.Template, tuple[int, ...], frozenset[str]]:
     return sandbox.compile_template(text), sandbox.suspicious_comment_lines(text), own_names.find(sandbox.parse(text))
 
 
@@ -85,7 +83,7 @@ def _render(name: str, text: str, names: Mapping[str, object], rendering: templa
     late_values.FILE.set(late_values.RenderedFileInfo({}, has_placeholders=False, has_references=False))
     meter = sandbox.StepCounter(SIZE_CHARACTERS)
     sandbox.METER.set(meter)
-    template, comments, (own, ambiguities) = _compile(text)
+    template, comments, own = _compile(text)
     provided = {word: value for word, value in names.items() if word not in own}
     result = sandbox.render(template, {**provided, template_dialect.HIDDEN: {}}, meter)
     if not result.isascii() and any("\ud800" <= character <= "\udfff" for character in result):
@@ -96,5 +94,4 @@ def _render(name: str, text: str, names: Mapping[str, object], rendering: templa
     ]
     if (omitted := len(warnings) - _WARNINGS_SHOWN) > 0:
         warnings[_WARNINGS_SHOWN:] = [f"{name} has {wording.count(omitted, 'more warning')}"]
-    notes = tuple(f"{wording.escape_line_breaks(name)}: {one}" for one in ambiguities)
-    return Rendered(result, tuple(map(wording.escape_line_breaks, warnings)), ambiguities=notes)
+    return Rendered(result, tuple(map(wording.escape_line_breaks, warnings)))

@@ -150,7 +150,7 @@ def _read_layers(
 
 def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) -> kv_changes.Plan:
     stored, usage = kv_changes.read_keys(console, folder), kv_requests.read_usage(console)
-    plan = kv_changes.Plan(folder, _read_schemas(console, folder, given.change, usage))
+    plan = kv_changes.Plan(folder, _read_schemas(console, folder, given.change))
     wanted = kv_file.to_keys(given.layers, folder, plan.schemas.resulting.stored)
     if prune and not wanted.texts:
         raise errors.RefusedError(
@@ -179,15 +179,13 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         plan.notes += kv_checks.check_roles(
             console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
         )
-    if any(one.losses is not None for one in plan.effects):  # unlike an older coordinator, it has found these too
+    if any(one.losses is not None for one in plan.effects):  # the coordinator has found these too
         plan.notes = [note for note in plan.notes if settings_keys.DROPPED not in note]
     return plan
 
 
 def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage) -> None:
     folder, schemas = plan.prefix, plan.schemas.resulting
-    if not usage.sections_bytes:
-        raise errors.RefusedError("the system runs an older version without values by site", hint=api_client.OLDER)
     if schemas.own_text(folder) is None and not plan.schemas.has_sections(folder):
         owner = schemas.find_owner(folder)
         raise errors.UsageError(
@@ -209,14 +207,10 @@ def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[s
     plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=folder, sections=sections), places)
 
 
-def _read_schemas(
-    console: session.Session, folder: str, change: kv.SchemaChange | None, usage: kv.Usage
-) -> kv_schemas.Schemas:
+def _read_schemas(console: session.Session, folder: str, change: kv.SchemaChange | None) -> kv_schemas.Schemas:
     schemas = kv_schemas.read(console, folder)
     if change is None:
         return schemas
-    if change.text is not None and not (schemas.is_supported and usage.guarded_keys):
-        raise errors.RefusedError("the system runs an older version without owned folders", hint=api_client.OLDER)
     if change.text is None and schemas.own_text(folder) is None:
         console.message("warning: --no-schema removes nothing, because the folder has no schema of its own")
     return schemas.with_change(change)

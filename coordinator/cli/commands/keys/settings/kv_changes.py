@@ -240,13 +240,10 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
     ]
     site = plan.site_section.selector.removeprefix("site:") if plan.site_section else ""
     plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect, site))
-    if usage.guarded_keys and plan.schemas.is_supported:
-        matcher = match_server_keys(usage)
-        count = sum(not item.lease and not matcher.matching_prefix(key) for key, item in stored.items.items())
-        is_large = len(stored.items) > usage.guarded_keys
-        plan.guard = kv.FolderGuard(prefix=stored.prefix, revision=revision, count=count, lenient=is_large)
-    elif not plan.is_empty:
-        plan.notes.append("warning: this older system hides no values, and simultaneous applies can mix")
+    matcher = match_server_keys(usage)
+    count = sum(not item.lease and not matcher.matching_prefix(key) for key, item in stored.items.items())
+    is_large = len(stored.items) > usage.guarded_keys
+    plan.guard = kv.FolderGuard(prefix=stored.prefix, revision=revision, count=count, lenient=is_large)
 
 
 def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:

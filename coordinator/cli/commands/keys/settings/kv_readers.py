@@ -37,8 +37,8 @@ class Wait(NamedTuple):
 def list_readers(prefix: str, form: str) -> int:
     """List the programs that read a folder of settings, with the revision that each one uses.
 
-    Programs report to the coordinator or to their server agent, through `settings` and `kv exec --restart`. Older
-    clients and plain watches are not listed. A long table combines the programs that are in the same state.
+    Programs report to the coordinator or to their server agent, through `settings` and `kv exec --restart`. Plain
+    watches are not listed. A long table combines the programs that are in the same state.
     """
     console = session.current()
     folder = key_names.absolute(prefix).removesuffix("/") + "/"
@@ -129,9 +129,6 @@ def _poll(
         try:
             answer = client.call(msgspec.structs.replace(ask, timeout_s=poll_s + polling.SLACK_S))
         except errors.TiercastError as error:
-            if wait.site and api_client.code_of(error) == errors.UsageError.code:
-                console.message("warning: this older system can only wait for the programs of all sites")
-                return _poll(console, folder, wait._replace(site=""), written, deadline)
             if exits.of_code(api_client.code_of(error)) not in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}:
                 raise
             if now() + kv_requests.AGAIN_S >= deadline.at:

@@ -46,7 +46,7 @@ def rewind(
 def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix: bool) -> kv_changes.Plan:
     stored = kv_changes.read_keys(console, key, prefix=prefix)
     usage = kv_requests.read_usage(console)
-    query = {"key": key, "prefix": prefix, **target, **({"sections": True} if usage.sections_bytes else {})}
+    query = {"key": key, "prefix": prefix, **target, "sections": True}
     past = console.client().call(key_requests.get("past", query)).as_(kv.Past)
     plan = kv_changes.Plan(stored.prefix, _with_earlier_schema(kv_schemas.read(console, key), past))
     plan.sections, matcher = _earlier_sections(past), kv_changes.match_server_keys(usage)

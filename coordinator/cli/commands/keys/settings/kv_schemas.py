@@ -8,10 +8,9 @@ from typing import Final
 import msgspec
 
 from coordinator.cli import session
-from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import key_names
-from tiercast.connection import api_client, key_requests
+from tiercast.connection import key_requests
 
 HIDDEN: Final = "(hidden)"
 
@@ -22,8 +21,6 @@ class Schemas:
 
     stored: tuple[kv.FolderSchema, ...] = ()
     change: kv.SchemaChange | None = None
-    is_supported: bool = True
-    """Whether the system knows owned folders. An older one does not show its schemas."""
     is_frozen: bool = False
     """Whether the whole system is frozen."""
     has_roles: bool = False
@@ -77,11 +74,6 @@ def read(console: session.Session, key: str) -> Schemas:
     key = key_names.absolute(key)
     if not (key.startswith(key_names.ROOT) or key_names.ROOT.startswith(key)):
         return Schemas()
-    try:
-        answer = console.client().call(key_requests.get("schemas", {"key": max(key, key_names.ROOT, key=len)}))
-    except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.NotFoundError.code:  # an older web role or coordinator
-            raise
-        return Schemas(is_supported=False)
+    answer = console.client().call(key_requests.get("schemas", {"key": max(key, key_names.ROOT, key=len)}))
     found = answer.as_(kv.FolderSchemas)
     return Schemas(found.schemas, is_frozen=bool(found.is_frozen), has_roles=bool(found.has_roles))

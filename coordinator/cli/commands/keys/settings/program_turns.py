@@ -13,8 +13,6 @@ from tiercast.api import readers
 from tiercast.common import wording
 from tiercast.settings import reports
 
-_TOO_OLD = "the coordinator is older than 0.12.0 and grants no turns, so the replicas restart together"
-
 
 class Turns(Generic[settings_turns.V]):
     """The turns of this process. `send` is the `reports.Send` of its settings, and `attach` comes before the rest."""
@@ -26,7 +24,6 @@ class Turns(Generic[settings_turns.V]):
         self._reporter: reports.Reporter | None = None
         self._summary: object = None
         self._announced = ""
-        self._has_warned = False
 
     @property
     def postponed(self) -> str:
@@ -72,10 +69,7 @@ class Turns(Generic[settings_turns.V]):
         with self._lock:
             turn = self._taker.describe(time.monotonic()) if self._taker else readers.Turn(name=self._name)
         acked = reports.post_ack(self._api, msgspec.structs.replace(ack, turn=turn))
-        if acked.turn is msgspec.UNSET and not self._has_warned:
-            self._has_warned = True
-            self._console.message(f"warning: {_TOO_OLD}")
         with self._lock:
             if self._taker is not None:
-                self._taker.on_decision(turn, acked.turn or readers.TurnDecision(is_granted=True, reason=_TOO_OLD))
+                self._taker.on_decision(turn, acked.turn or readers.TurnDecision())
         return acked.next_s

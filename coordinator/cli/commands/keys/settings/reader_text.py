@@ -151,7 +151,7 @@ def describe_gaps(state: readers.Readers, site: str = "") -> Iterator[str]:
     for servers, cause in (
         (state.waiting_servers, "no response about the current settings"),
         (state.offline_servers, "offline"),
-        (state.outdated_servers, "server agent older than 0.11.0"),
+        (state.outdated_servers, "old server agent"),
     ):
         if servers:
             yield f"unknown: the programs on {wording.listing(servers, NAMED)} ({cause})"
@@ -172,5 +172,3 @@ def describe_delivery(state: readers.Readers, delivery: kv.Delivery, wait_s: flo
         yield f"offline, will catch up after reconnecting: {wording.listing(offline, NAMED)}"
     if waiting := sorted(set(delivery.waiting) - set(state.waiting_servers)):
         yield f"not confirmed after {durations.format_duration(wait_s)}: {wording.listing(waiting, NAMED)}"
-    if state.servers is None:
-        yield "unknown: the programs that read a server's copy (coordinator older than 0.11.0)"

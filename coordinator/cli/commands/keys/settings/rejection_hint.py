@@ -23,19 +23,18 @@ def advise(console: session.Session, folder: str, state: readers.Readers, writte
         return "the programs use the current keys, so check their secrets with `tiercast secret status`"
     if remedy:
         return remedy
-    if written and _can_undo(console, folder, state, written):
+    if written and _can_undo(console, folder, written):
         rewind = kv_requests.format_revert(console, folder, f"--prefix --to {written - 1}")
         return f"to go back, run `{rewind}`"
     name = shlex.quote(wording.escape_line_breaks(folder.removeprefix(key_names.ROOT)))
     return f"correct the settings, or find a revision to return to with `tiercast kv history {name} --prefix`"
 
 
-def _can_undo(console: session.Session, folder: str, state: readers.Readers, written: int) -> bool:
+def _can_undo(console: session.Session, folder: str, written: int) -> bool:
     """Return whether a write is still the folder's last one, and the history has everything that it has replaced."""
-    restores = {} if state.servers is None else {"sections": True}  # an older coordinator knows neither field
     with contextlib.suppress(errors.TiercastError):  # a hint must not hide the rejection
         last = key_requests.read_history_blocking(console.client(), folder, 1, prefix=True).entries
-        ask = key_requests.get("past", {"key": folder, "prefix": True, "revision": written - 1, **restores})
+        ask = key_requests.get("past", {"key": folder, "prefix": True, "revision": written - 1, "sections": True})
         past = console.client().call(ask).as_(kv.Past)
         is_complete = not past.obstacle and all(one.type != "gap" for one in past.entries)
         return [one.revision for one in last] == [written] and bool(past.entries or past.sections) and is_complete
