@@ -41,6 +41,13 @@ def folder_values(entries):
     return {name: text for name, text in found.items() if text != "{}"}
 
 
+def _without_numbers(table):
+    return {
+        site: ([table.cells[one] for one in row.cells], *msgspec.structs.astuple(row)[1:])
+        for site, row in table.rows.items()
+    }
+
+
 class World(published_keys.World):
     layouts = (*published_keys.LAYOUTS, dict.fromkeys(published_keys.SITES, (FOLDER, b"/kv/sites/")))
 
@@ -128,7 +135,7 @@ class World(published_keys.World):
         if (table := outcome.next_table) is not outcome.table:
             has_effect = table.rows or table.is_closed
             stored = msgspec.msgpack.decode(data := site_table.encode(table), type=site_table.Stored)
-            assert (stored.rows, stored.cells) == (table.rows, table.cells), "another coordinator reads another table"
+            assert _without_numbers(stored) == _without_numbers(table), "another coordinator reads another table"
             assert not table.rows or len(data) <= outcome.most_table_bytes, "a dry run could miss the table's limit"
             writes[TABLE] = hash_tree.Entry(TABLE, data, 0, 0, 0) if has_effect else None
         earlier, self.items = self._site_entries(), items

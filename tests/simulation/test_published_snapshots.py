@@ -5,6 +5,7 @@ import pytest
 from coordinator.mic.keyspace.sites import resolution
 from coordinator.propagation.keys import messages, origin, receiver, snapshot
 from tests.simulation import published_keys, site_values
+from tiercast.common import limits
 
 
 def test_readers_see_only_committed_snapshots_in_order_and_catch_up(seed):
@@ -68,3 +69,11 @@ def test_the_simulation_of_sites_finds_a_planted_bug(monkeypatch, owner, name, b
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises(AssertionError, match=finding):
         run_worlds()
+
+
+def test_sites_get_the_same_values_if_each_table_is_renumbered(monkeypatch, seed):
+    monkeypatch.setattr(limits, "KV_SITE_TABLE_BYTES", 0)
+    worlds = [site_values.World(seed * 1000 + number) for number in range(6)]
+    for world in worlds:
+        world.run()
+    assert sum(world.resumed for world in worlds)

@@ -86,12 +86,10 @@ class Origin:
         by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
         deleted_until: dict[bytes, int] = {}
         stored_tables: dict[bytes, hash_tree.Entry | None] = {}
-        replaced: set[bytes] = set()
         for key, entry in changes:
             if key.startswith(published_keys.SITE_TABLES):
                 folder = published_keys.ROOT + key.removeprefix(published_keys.SITE_TABLES)
                 stored_tables[folder] = entry
-                replaced.update((folder,) if entry is None else ())
             for prefix in self._matcher.matching_prefixes(key):
                 of_prefix = by_prefix.setdefault(prefix, {})
                 if entry is None and (deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)):
@@ -101,7 +99,7 @@ class Origin:
         for prefix, of_prefix in by_prefix.items():
             tree = hash_tree.apply_changes(self._trees[prefix], of_prefix)
             prepared.trees[prefix] = tree, deleted_until.get(prefix, 0)
-        moved = self._sites_with_other_rows(prepared.tables, stored_tables, replaced)
+        moved = self._sites_with_other_rows(prepared.tables, stored_tables)
         for prefix in by_prefix.keys() | moved.keys():
             self._prepare_sites(prepared, prefix, by_prefix.get(prefix, {}), moved.get(prefix, set()))
         return prepared
@@ -113,15 +111,15 @@ class Origin:
         return kept | {folder: site_table.decode(one.value, one.mod_revision) for folder, one in stored.items() if one}
 
     def _sites_with_other_rows(
-        self, tables: site_trees.Tables, folders: Iterable[bytes], replaced: set[bytes]
+        self, tables: site_trees.Tables, folders: Iterable[bytes]
     ) -> dict[bytes, set[names.SiteName]]:
-        """Return those sites by prefix. A table that has been deleted in between (`replaced`) reuses cell numbers."""
+        """Return those sites by prefix."""
         found: dict[bytes, set[names.SiteName]] = {}
         for folder in folders:
             old, new = (one.get(folder, site_table.EMPTY) for one in (self._tables, tables))
+            is_comparable = old.is_closed == new.is_closed and new.has_same_numbers(old)
             for prefix in site_trees.overlapping(self._readers, folder):
                 readers = self._readers[prefix]
-                is_comparable = folder not in replaced and old.is_closed == new.is_closed
                 before, after = old.rows.get, new.rows.get
                 moved = (site for site in readers if before(site) != after(site)) if is_comparable else readers
                 found.setdefault(prefix, set()).update(moved)

@@ -5,7 +5,7 @@ Invariants:
 
 - What a site sees depends only on the table and on the base, never on the document. It therefore changes only with a
   new store revision.
-- A cell never changes, and its number is never reused, so two equal rows have the same effect.
+- A cell never changes. It keeps its number unless the table would be too large with those numbers.
 
 A table is written before its revision is known. The revisions of its new cells are therefore stored as 0, and `decode`
 replaces them with the revision of the table's store key.
@@ -23,6 +23,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.propagation.keys import hash_tree
+from tiercast.common import limits
 
 EVERYTHING: Final = b""
 """In `Row.removed`, the whole folder."""
@@ -93,7 +94,7 @@ class Table:
     rows: dict[names.SiteName, Row]
     cells: dict[int, Cell]
     first_new: int = 0
-    """The cells from this number on were created with this version of the table."""
+    """The cells from this number on were created or renumbered with this version of the table."""
     next_number: int = 0
     is_closed: bool = False
     """Whether a site without a row must wait for one. Otherwise, such a site gets the base."""
@@ -105,6 +106,11 @@ class Table:
 
     def cells_of(self, row: Row) -> dict[bytes, Cell]:
         return {cell.name: cell for cell in map(self.cells.__getitem__, row.cells)}
+
+    def has_same_numbers(self, other: "Table") -> bool:
+        """Return whether equal rows of two tables have the same effect."""
+        find = other.cells.get
+        return all((own := find(number, cell)) is cell or own == cell for number, cell in self.cells.items())
 
     def mentions(self, name: bytes) -> bool:
         """Return whether any row affects a key."""
@@ -178,10 +184,23 @@ _last_encoded: Final[collections.deque[tuple[bytes, Stored]]] = collections.dequ
 
 
 def encode(table: Table) -> bytes:
+    """Whether the result fits its limit does not depend on how many numbers earlier versions have used up."""
     stored = Stored(table.rows, table.cells, table.first_new, table.next_number, table.is_closed)
-    data = msgspec.msgpack.encode(stored)
+    if len(data := msgspec.msgpack.encode(stored)) > limits.KV_SITE_TABLE_BYTES:
+        data = msgspec.msgpack.encode(stored := _renumber(table))
     _last_encoded.append((data, stored))
     return data
+
+
+def _renumber(table: Table) -> Stored:
+    """Give the shortest numbers to the cells that most rows have."""
+    uses = collections.Counter(itertools.chain.from_iterable(row.cells for row in table.rows.values()))
+    numbers = {old: new for new, (old, _) in enumerate(uses.most_common())}
+    rows = {
+        site: msgspec.structs.replace(row, cells=tuple(map(numbers.__getitem__, row.cells)))
+        for site, row in table.rows.items()
+    }
+    return Stored(rows, {new: table.cells[old] for old, new in numbers.items()}, 0, len(numbers), table.is_closed)
 
 
 @functools.lru_cache(maxsize=2)  # the publisher and the count of keys each read a new table

@@ -1,6 +1,7 @@
 """Values by site, from the commands to what the coordinator publishes."""
 
 import collections
+import dataclasses
 import re
 import shlex
 import types
@@ -12,6 +13,7 @@ from coordinator.mic.keyspace.sites import validation
 from coordinator.mic.problems import of_settings, of_site_values
 from coordinator.mic.settings import server_readers
 from coordinator.mic.state import key_history, keys
+from coordinator.propagation.keys import site_table
 from coordinator.store import commands
 from tests.support import conditions, mic_world, owned_world, site_world
 from tiercast.api import base, kv, readers, site_values
@@ -396,6 +398,17 @@ async def test_a_dry_run_fails_at_each_limit(world, monkeypatch, limit):
     monkeypatch.setattr(limits, limit, 10)
     done = await world.kv_apply(BASE, SECTIONS.replace("20", "21"), "--dry-run")
     assert (done.exit != 0, "(limit 10)" in done.stderr) == (True, True)
+
+
+async def test_sections_that_have_fitted_still_fit_after_many_changes(world, monkeypatch):
+    key = keys.KV_SITE_TABLES + b"till/"
+    item = await world.store.get(key)
+    used_up = dataclasses.replace(site_table.decode(item.value, item.mod_revision), first_new=2**40, next_number=2**40)
+    await world.served.ctx.kv.usage.catch_up(await world.write_directly(commands.put(key, site_table.encode(used_up))))
+    monkeypatch.setattr(limits, "KV_SITE_TABLE_BYTES", len(item.value))
+    for tax in range(30, 34):
+        assert (await world.kv_apply(BASE, SECTIONS.replace("19", str(tax)))).exit == 0
+        assert (await world.at("b1"), await world.at("b3")) == (GERMAN | {"tax": str(tax)}, GERMAN | {"tax": "20"})
 
 
 async def test_a_table_at_its_limit_withholds_only_that_folder_from_a_new_site(world, monkeypatch):
