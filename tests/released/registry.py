@@ -193,6 +193,7 @@ _MSGPACK: dict[str, Any] = {
     "site table of a folder": site_table.Stored,
     "staged change of a folder": staged_record.Record,
     "entry in a key's history": key_history.Entry,
+    "version of a section in the history": key_history.SectionVersion,
     "deletion in the history of keys": key_history.Deletion,
     "horizon of the history of keys": key_history.Horizon,
     "cache of a program's settings": cache_file.Cached,

@@ -310,7 +310,8 @@ class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 class HistoryEntry(Pair, frozen=True, kw_only=True):
     """One change of a key. An entry of the type `gap` says that changes may be missing at its place. In an entry of
     the type `schema`, the key is an owned folder, and the value is its new schema, or empty if the schema was removed.
-    An entry of the type `sections` has the folder's new sections in the same way.
+    An entry of the type `sections` has the folder's new sections in the same way. Beyond the newest 20 such entries,
+    it has only the sections that were changed.
     """
 
     type: Annotated[str, decoding.open_enum("put", "delete", "expire", "gap", "schema", "sections")]

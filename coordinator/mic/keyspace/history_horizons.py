@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from coordinator.mic.keyspace import history_index
-from coordinator.mic.state import key_history
+from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast.common import limits
 
@@ -42,6 +42,13 @@ class Horizons:
 
     def overlapping(self, start: bytes, end: bytes, cause: key_history.Cause) -> list[key_history.Horizon]:
         return [one for one in self._of(cause) if one.start < end and start < one.end]
+
+    def may_lack_start(self, key: bytes, first: int, count: int) -> bool:
+        """Return whether a key may have existed before the first of its `count` entries, whose revision is `first`."""
+        own = keys.folder_of_record(key)
+        is_dropped = any(first <= one.revision for one in self.overlapping(own, own + b"\0", _Cause.DROPPED))
+        is_purged = bool(self.overlapping(key, key + b"\0", _Cause.PURGED))
+        return is_dropped or is_purged or count >= limits.KV_HISTORY_ENTRIES
 
     def listing(self, start: bytes, end: bytes) -> key_history.Horizon | None:
         """Return since when all keys of a range have been recorded, or None if they are not."""

@@ -89,6 +89,15 @@ class Index:
             self.write(one)
         self.insert(port.KeyValue(put.key, put.value, 0, 0, 0), entry, values[0].value if values else b"")
 
+    def rewrite(self, slot: Slot, value: bytes) -> None:
+        """Give an entry another value, which must not be larger, unless the entry has been removed."""
+        put = commands.Put(slot.store_key, key_history.encode(msgspec.structs.replace(slot.entry, value=value)))
+        if slot not in (slots := self.slots.get(slot.key, [])):
+            return
+        slots[slots.index(slot)] = msgspec.structs.replace(slot, record=put.value)
+        self.size_bytes += len(put.value) - len(slot.record)
+        self.write(put)
+
     def remove(self, slots: Iterable[Slot]) -> None:
         for slot in list(slots):
             self.slots[slot.key].remove(slot)

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from coordinator.mic.keyspace import history_horizons, history_index
-from coordinator.mic.keyspace.sites import sections
+from coordinator.mic.keyspace.sites import section_history
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast import errors
@@ -80,6 +80,7 @@ class Recorder:
     def __init__(self, term: int) -> None:
         self.index = history_index.Index(term)
         self.horizons = history_horizons.Horizons(self.index)
+        self.sections = section_history.Histories(self.index, self.horizons)
         self.last_deletion = 0
         """No key of a user has been deleted after this revision, inside or outside the prefixes."""
         self.prefixes: tuple[bytes, ...] = ()
@@ -137,7 +138,7 @@ class Recorder:
         puts = key_history.entry_puts(self.index.new_key(key_history.ENTRIES), entry)
         size_bytes = len(puts[-1].key) + len(puts[-1].value) + (len(put.value) if len(puts) > 1 else 0)
         slots = self.index.slots.get(put.key)
-        if slots is None or len(slots) < limits.KV_HISTORY_ENTRIES:
+        if slots is None or len(slots) < limits.KV_HISTORY_ENTRIES or put.key.startswith(keys.KV_SECTIONS):
             return puts, Growth(1, size_bytes)
         size_bytes -= slots[0].size_bytes
         return puts, Growth(0, size_bytes) if size_bytes > 0 else NO_GROWTH
@@ -194,6 +195,7 @@ class Recorder:
             is_one_put = len(changes) == len(stored) == 1 and stored[0].key.startswith(key_history.ENTRIES)
             if is_one_put and changes[0].item.key not in self.unrecorded and not changes[0].deleted:
                 self.index.insert(stored[0], key_history.ENTRY.decode(stored[0].value))  # the usual case
+                self.sections.follow(changes[0].item.key)
             else:
                 yield from self._apply_transaction(stored, changes, wall)
         self._revision = revision
@@ -209,6 +211,7 @@ class Recorder:
                 self._add_deletion(item, deletion, wall)
             elif item.key not in recorded and (not item.lease or item.key in self.index.slots):
                 self.index.add(_entry_without_author(item, wall))
+            self.sections.follow(item.key)
             yield
         for store_key, deletion in deletions.items():
             yield from self._finish_deletion(store_key, deletion)
@@ -253,11 +256,8 @@ class Recorder:
 
     def _finish_deletion(self, store_key: bytes, deletion: key_history.Deletion) -> Iterator[None]:
         mentions = list(self.sections_with_keys(deletion)) if deletion.is_purge else []
-        for slot, names in mentions:
-            self.index.add(
-                msgspec.structs.replace(slot.entry, value=sections.without_keys(slot.entry.value or b"", names))
-            )
-            self.index.remove([slot])
+        for slot, value in mentions:
+            self.index.rewrite(slot, value)
             yield
         purged = self.index.keys_in(deletion.ranges) | self._removed_records(deletion) if deletion.is_purge else set()
         if purged or mentions:
@@ -266,6 +266,7 @@ class Recorder:
                 self.horizons.advance(key_history.Cause.PURGED, bounds, deletion.revision, deletion.time)
             for key in purged:
                 self.index.remove(slot for slot in self.index.slots.get(key, ()) if slot.revision <= deletion.revision)
+                self.sections.follow(key)
                 yield
         self.index.write(commands.Delete(store_key))
 
@@ -275,17 +276,12 @@ class Recorder:
         removed = (key for key in records if self.index.slots[key][-1].type is not _PUT)
         return {key for key in removed if purge.covers(keys.folder_of_record(key))}
 
-    def sections_with_keys(self, purge: key_history.Deletion) -> Iterator[tuple[history_index.Slot, list[bytes]]]:
-        """Yield each earlier version of any sections that has values for purged keys, with the names of those keys."""
+    def sections_with_keys(self, purge: key_history.Deletion) -> Iterator[tuple[history_index.Slot, bytes]]:
+        """Yield each earlier version of any sections that has values for purged keys, with its value without them."""
         for key in self.index.keys_in([(keys.KV_SECTIONS, commands.prefix_end(keys.KV_SECTIONS))]):
             folder = keys.folder_of_record(key)
-            is_affected = purge.covers(folder) or any(start.startswith(folder) for start, _ in purge.ranges)
-            for slot in self.index.slots[key][:-1] if is_affected else ():
-                if slot.type is _PUT and slot.revision <= purge.revision:
-                    names = [
-                        name for name in sections.set_names(slot.entry.value or b"") if purge.covers(folder + name)
-                    ]
-                    yield from [(slot, names)] if names else ()
+            if purge.covers(folder) or any(start.startswith(folder) for start, _ in purge.ranges):
+                yield from self.sections.mentions(key, purge)
 
     # --- after missed events ------------------------------------------------------------------------------------------
 
@@ -301,6 +297,8 @@ class Recorder:
         if not self._revision:
             self.horizons.load(with_prefix(stored, key_history.HORIZONS))
         deletions = self._load(stored)[1]
+        last_purge = max((one.mod_revision for one in with_prefix(scan.items, keys.KV_PURGED)), default=0)
+        self.sections.reset(last_purge)
         self.horizons.follow_prefixes(self.prefixes, self.last_deletion, scan.revision, wall)
         for store_key, deletion in sorted(deletions.items(), key=lambda pair: pair[1].revision):
             for key in self.index.keys_in(deletion.ranges):
@@ -312,7 +310,8 @@ class Recorder:
         for key, slots in list(self.index.slots.items()):
             if key.startswith(self._recorded):
                 self._compare(slots, current.pop(key, None), wall)
-            elif slots[-1].type is not _Type.GAP:
+                self.sections.follow(key)
+            elif slots[-1].type is not _Type.GAP and not key.startswith(key_history.SECTIONS):
                 self._add_after(slots[-1], _Type.GAP, wall)
         self.unrecorded = {key: item for key, item in current.items() if not item.lease or item.lease in key_leases}
         self._revision = scan.revision
@@ -350,10 +349,15 @@ class Recorder:
     def remove_outdated(self, wall: float) -> None:
         """Remove the histories that have ended long ago with a deletion, or with the removal of their prefix."""
         for slots in [slots for slots in self.index.slots.values() if slots[-1].type is not _Type.PUT]:
-            if wall - (last := slots[-1]).time > limits.KV_HISTORY_DELETED_S:
+            if not slots or wall - (last := slots[-1]).time <= limits.KV_HISTORY_DELETED_S:
+                continue
+            if last.key.startswith(key_history.SECTIONS):  # a horizon would limit the other sections too
+                self.index.remove(slots[:-1])
+            else:
                 key = keys.folder_of_record(last.key)
                 self.horizons.note_expiry(self.prefixes, (key, key + b"\0"), sum(last.place), last.time)
                 self.index.remove(slots)
+                self.sections.follow(last.key)
         self.horizons.merge_old_purges(self.prefixes, wall)
 
     def droppable(self, key: bytes, count: int) -> Sequence[history_index.Slot]:
@@ -361,6 +365,8 @@ class Recorder:
         if not count or key in self.unrecorded:
             return ()
         slots = self.index.slots[key]
+        if key.startswith(key_history.SECTIONS):
+            return slots[: count - 1]
         last, is_whole = slots[count - 1], count == len(slots)
         if last.step and (key.startswith(self._recorded) or not is_whole):
             return slots[: max(count - 2, 0)]
@@ -370,6 +376,7 @@ class Recorder:
         """Remove a result of `droppable`. A key that loses all entries is as if its prefix had just been listed."""
         last = slots[-1]
         self.index.remove(slots)
+        self.sections.follow(last.key)
         if last.type is _PUT and last.key not in self.index.slots and last.key.startswith(self._recorded):
             self.unrecorded[last.key] = port.KeyValue(
                 last.key, last.entry.value or b"", 0, last.revision, 0, last.lease

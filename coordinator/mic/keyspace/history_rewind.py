@@ -33,7 +33,7 @@ def record_ranges(bounds: port.KeyRange) -> list[port.KeyRange]:
     start, end = bounds
     if not start.startswith(keys.KV) or end != commands.prefix_end(start):
         return []
-    starts = (keys.folder_record(kind, start) for kind in keys.FOLDER_RECORDS)
+    starts = (keys.folder_record(kind, start) for kind in (*keys.FOLDER_RECORDS, key_history.SECTIONS))
     return [(one, commands.prefix_end(one)) for one in starts]
 
 
@@ -104,10 +104,13 @@ class Moment:
                 yield key_history.Entry(key, _Type.GAP, 0.0)
         for key, slots in self.histories.items():
             count = self.count_before(slots)
-            if key in self._recorder.unrecorded or (count == len(slots) and not slots[-1].step):
+            is_unchanged = count == len(slots) and not slots[-1].step
+            if is_unchanged or key in self._recorder.unrecorded or key.startswith(key_history.SECTIONS):
                 continue
             if not self._is_known(slots, count):
-                yield key_history.Entry(key, _Type.GAP, 0.0)
+                text = self._recorder.sections.copy(key).text_at(self.place)  # None for any key but that of sections
+                if text is None or text != slots[-1].entry.value:
+                    yield key_history.Entry(key, _Type.GAP if text is None else _Type.PUT, 0.0, value=text or b"")
             elif count and slots[count - 1].type is _Type.PUT:
                 then, now = slots[count - 1].entry, slots[-1].entry
                 if (then.type, then.value, then.lease) != (now.type, now.value, now.lease):

@@ -5,6 +5,7 @@
 import contextlib
 import itertools
 import re
+from collections.abc import Iterator
 from typing import Final
 
 import anyio
@@ -14,7 +15,7 @@ from coordinator import names
 from coordinator.config import upward_keys
 from coordinator.host import logs
 from coordinator.mic.keyspace import history_index, history_recorder, history_rewind, key_access, quota, transactions
-from coordinator.mic.keyspace.sites import edits, sections
+from coordinator.mic.keyspace.sites import section_history, sections
 from coordinator.mic.kv import operations, replay, site_history
 from coordinator.mic.request import context
 from coordinator.mic.state import key_history, keys
@@ -48,29 +49,36 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
     prefixes = (key, *(keys.folder_record(kind, key) for kind in keys.FOLDER_RECORDS if key.startswith(keys.KV)))
     selected = [one for one in recorder.index.slots if one.startswith(prefixes)] if request.prefix else [key]
     access.charge(len(selected))
-    slots = recorder.index.newest(selected, limit + 1, before)
+    slots, revision = recorder.index.newest(selected, limit + 1, before), space.usage.revision
+    whole = {
+        one: (recorder.index.slots[one][0], recorder.sections.copy(one))
+        for one in selected
+        if one.startswith(keys.KV_SECTIONS) and one in recorder.index.slots
+    }
+    writes = {one: await long_work.run(history.by_place) for one, (_, history) in whole.items()}
+    for one, (oldest, _) in whole.items():
+        end = min(oldest, before or oldest)
+        older = [place for place in writes[one] if (*place, one) < (*end.place, end.key)][-limit - 1 :]
+        slots += (section_history.to_whole_slot(one, writes[one][place]) for place in older)
+    slots.sort(reverse=True)
     page = _fitting(slots[:limit])
     entries = [slot.entry for slot in page]
     if not request.prefix and before is None and (only := recorder.current_entry(key)) is not None:
         entries = [only]
-    logs = {
-        key: site_history.copy_log(recorder, key)
-        for key in {one.key for one in entries}
-        if key.startswith(keys.KV_SECTIONS)
-    }
     found = kv.History(
-        revision=space.usage.revision,
+        revision=revision,
         recorded=recorder.overlaps(key, commands.prefix_end(key) if request.prefix else b""),
         mod_revision=0 if request.prefix else _mod_revision(recorder, key, item),
         entries=tuple(_to_api_entry(entry, request.encoding) for entry in entries),
         next=_format_cursor(page[-1]) if len(page) < len(slots) else "",
     )
-    changed = {key: await long_work.run(edits.changed_sections, log) for key, log in logs.items()}
-    described = (
-        msgspec.structs.replace(one, sections=changed.get(own.key, {}).get((own.revision, own.step), msgspec.UNSET))
-        for one, own in zip(found.entries, entries, strict=True)
-    )
-    return msgspec.structs.replace(found, entries=tuple(described)) if changed else found
+
+    def describe() -> Iterator[kv.HistoryEntry]:
+        for one, own in zip(found.entries, entries, strict=True):
+            changed = writes.get(own.key, {}).get((own.revision, own.step), {})
+            yield msgspec.structs.replace(one, sections=section_history.describe_write(changed) or msgspec.UNSET)
+
+    return msgspec.structs.replace(found, entries=tuple(await long_work.run(list, describe()))) if writes else found
 
 
 async def _read_at_site(
@@ -280,8 +288,9 @@ async def drop(ctx: context.RequestContext, caller: context.Caller, request: kv.
         if slots := recorder.droppable(key, moment.count_before(recorder.index.slots.get(key, ()))):
             if not entries:
                 recorder.horizons.advance(key_history.Cause.DROPPED, bounds, moment.place[0], time)
-            entries, size_bytes = entries + len(slots), size_bytes + sum(slot.size_bytes for slot in slots)
+            entries, size_bytes = entries + recorder.index.entries, size_bytes + recorder.index.size_bytes
             recorder.drop(slots)
+            entries, size_bytes = entries - recorder.index.entries, size_bytes - recorder.index.size_bytes
         if not number % quota.HISTORY_KEYS_PER_TURN:
             await anyio.sleep(limits.KV_TURN_PAUSE_S)
     await _store_backlog(ctx, space)

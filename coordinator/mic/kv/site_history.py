@@ -1,27 +1,35 @@
 """Reads what `keyspace.sites.timeline` needs to list the values that a site has had."""
 
+import itertools
+import sys
+from collections.abc import Iterable
+
 import anyio.to_thread
 
 from coordinator import names
 from coordinator.config import model
 from coordinator.mic.keyspace import history_recorder
-from coordinator.mic.keyspace.sites import edits, sections, timeline
+from coordinator.mic.keyspace.sites import section_history, sections, timeline
 from coordinator.mic.kv import operations, site_changes, site_listing
 from coordinator.mic.request import context, tracks
 from coordinator.mic.state import key_history, keys
 from coordinator.store import commands
 from coordinator.support import long_work
 from tiercast.api import kv, site_values
-from tiercast.common import limits
 
 
-def copy_log(recorder: history_recorder.Recorder, key: bytes) -> edits.Log:
-    slots, own = list(recorder.index.slots.get(key, ())), keys.folder_of_record(key)
-    dropped = recorder.horizons.overlapping(own, own + b"\0", key_history.Cause.DROPPED)
-    first = slots[0] if slots else recorder.current_entry(key)
-    is_removed = first is not None and any(first.revision <= one.revision for one in dropped)
-    is_removed |= bool(recorder.horizons.overlapping(key, key + b"\0", key_history.Cause.PURGED))
-    return edits.Log(slots, recorder.current_entry(key), is_removed or len(slots) >= limits.KV_HISTORY_ENTRIES)
+def _copy_log(recorder: history_recorder.Recorder, key: bytes) -> timeline.Log:
+    """Return a copy that a thread may read."""
+    slots, only = list(recorder.index.slots.get(key, ())), recorder.current_entry(key)
+    first = slots[0] if slots else only
+    is_cut = recorder.horizons.may_lack_start(key, sys.maxsize if first is None else first.revision, len(slots))
+    return timeline.Log(itertools.chain((slot.entry for slot in slots), filter(None, [only])), is_cut)
+
+
+def _sections_log(history: section_history.Snapshot, placements: Iterable[timeline.Placement]) -> timeline.Log:
+    """Return the history of only those sections that have matched the site."""
+    selectors = {own for one in placements if one.site for own in (f"site:{one.name}", *one.site.labels)}
+    return timeline.Log(history.of_selectors(selectors), history.known_from(selectors) is not None)
 
 
 async def read(
@@ -39,14 +47,18 @@ async def read(
         recorded = space.history.index.keys_in([(folder, commands.prefix_end(folder))])
         recorded.update(folder + name for name in content.base.entries)
         recorded.update(keys.folder_record(kind, folder) for kind in (keys.KV_SECTIONS, keys.KV_SCHEMAS))
-        logs = {one: copy_log(space.history, one) for one in recorded}
+        logs = {one: _copy_log(space.history, one) for one in recorded}
+        by_section = space.history.sections.copy(keys.folder_record(keys.KV_SECTIONS, folder))
+        histories = [*filter(None, map(space.history.index.slots.get, recorded)), *by_section.slots.values()]
+        count, since = sum(map(len, histories)), min((own[0].time for own in histories if own), default=0.0)
         pilot = staged.change.author if (staged := space.owned.staged.get(folder)) else ""
-    access.charge(sum(len(log.slots) for log in logs.values()))
-    since = min((log.slots[0].time for log in logs.values() if log.slots), default=0.0)
+    access.charge(count)
     dropped = space.history.horizons.overlapping(folder, commands.prefix_end(folder), key_history.Cause.DROPPED)
     placements = await _read_placements(ctx, folder, site, max([since, *(one.time for one in dropped)]))
 
     def replay() -> list[timeline.Change]:
+        if by_section.slots:
+            logs[by_section.key] = _sections_log(by_section, placements)
         values = site_listing.list_values(content, table, table.row(site))
         current = [_to_change(one, pilot) for one in values if one.value is not None and selects(one.key.encode())]
         return timeline.end_with(timeline.replay(folder, logs, placements, selects), current)

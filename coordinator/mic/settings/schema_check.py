@@ -8,7 +8,7 @@ import msgspec
 from coordinator.config.key_schemas import checking, excerpts
 from coordinator.mic.keyspace import folder_keys, key_access, owned_folders, schema_problems
 from coordinator.mic.keyspace.sites import edits, effects, evaluation, sections
-from coordinator.mic.kv import guarded, operations, site_changes, site_history
+from coordinator.mic.kv import guarded, operations, site_changes
 from coordinator.mic.request import context
 from coordinator.mic.settings import role_checks
 from coordinator.mic.settings.staged import surveys
@@ -81,12 +81,12 @@ async def _check_sites(
     outcome = await site_changes.evaluate_write(ctx, folder, writes, schema, items)
     if items is not None:
         await ctx.kv.usage.catch_up(ctx.kv.history.written)
-    log = site_history.copy_log(ctx.kv.history, keys.folder_record(keys.KV_SECTIONS, folder))
+    history = ctx.kv.history.sections.copy(keys.folder_record(keys.KV_SECTIONS, folder))
 
     def describe() -> kv.Checked:
         if not outcome.rejections and outcome.most_table_bytes > limits.KV_SITE_TABLE_BYTES:
             site_changes.table_writes(folder, outcome.table, outcome.next_table)  # a dry run must fail at the limit too
-        authors = edits.find_overwritten(log, caller.name, outcome.before.sections, outcome.after.sections)
+        authors = edits.find_overwritten(history, caller.name, outcome.before.sections, outcome.after.sections)
         return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effects.describe(outcome, authors))
 
     return await long_work.run(describe), outcome

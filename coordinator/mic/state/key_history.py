@@ -17,6 +17,9 @@ ENTRIES: Final = keys.KV_HISTORY + b"entries/"
 DELETIONS: Final = keys.KV_HISTORY + b"deletions/"
 VALUES: Final = keys.KV_HISTORY + b"values/"
 HORIZONS: Final = keys.KV_HISTORY + b"horizons/"
+SECTIONS: Final = b"/kv-section/"
+"""Starts the `Entry.key` of a single section, which is no key of the store. Releases before 0.13.0 do not show it."""
+_SEPARATOR: Final = b"\xff"  # between a folder and a selector, which are UTF-8
 INLINE_BYTES: Final = 1024 * 1024  # a larger value has a store key of its own, so that no record is too large
 
 
@@ -44,6 +47,19 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """If above 0, the revision of the change is unknown, and the entry is this many places after `revision`."""
     is_late: bool = False
     """Whether `time` says only when the change was noticed."""
+
+
+class SectionVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The value of an entry of a single section."""
+
+    number: int
+    """Counts the section's entries from 1, and so shows whether older ones have been removed."""
+    action: str
+    """As in `site_values.SectionChange`, or empty if an earlier write may have made the change."""
+    rank: float
+    """Sorts the sections of a folder."""
+    text: bytes
+    """The section as JSON, or empty after its removal."""
 
 
 class Deletion(msgspec.Struct, frozen=True, array_like=True):
@@ -90,12 +106,23 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True, gc=False):
 HORIZON: Final = msgspec.msgpack.Decoder(Horizon)
 STAMP: Final = msgspec.msgpack.Decoder(Stamp)
 ENTRY: Final = msgspec.msgpack.Decoder(Entry)
+SECTION_VERSION: Final = msgspec.msgpack.Decoder(SectionVersion)
 DELETION: Final = msgspec.msgpack.Decoder(Deletion)
 encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def value_key(entry_key: bytes) -> bytes:
     return VALUES + entry_key.removeprefix(ENTRIES)
+
+
+def section_key(sections_key: bytes, selector: str) -> bytes:
+    """Return the `Entry.key` of one section, given the store key of all sections of its folder."""
+    return SECTIONS + sections_key.removeprefix(keys.KV_SECTIONS) + _SEPARATOR + selector.encode()
+
+
+def split_section_key(key: bytes) -> tuple[bytes, str]:
+    folder, _, selector = key.removeprefix(SECTIONS).partition(_SEPARATOR)
+    return keys.KV_SECTIONS + folder, selector.decode()
 
 
 def entry_puts(store_key: bytes, entry: Entry) -> tuple[commands.Put, ...]:

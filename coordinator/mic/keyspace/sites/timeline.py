@@ -6,19 +6,28 @@ Invariant: if the histories do not show what the site had, the result has a gap,
 import heapq
 import itertools
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from coordinator import names
 from coordinator.config.key_schemas import checking
-from coordinator.mic.keyspace.sites import edits, sections, validation
+from coordinator.mic.keyspace.sites import sections, validation
 from coordinator.mic.state import key_history, keys
 from coordinator.propagation.keys import hash_tree
 
 _VALUES: Final = 500_000  # that one replay merges, in about two seconds; older changes become a gap
 _Entry, _Type = key_history.Entry, key_history.Type
+
+
+class Log(NamedTuple):
+    """The history of one key."""
+
+    entries: Iterable[key_history.Entry]
+    """Oldest first. They are read only once."""
+    is_cut: bool
+    """Whether the key may have existed before its first entry."""
 
 
 class Placement(NamedTuple):
@@ -49,11 +58,11 @@ _Value = tuple[bytes | None, str]
 
 
 def replay(
-    folder: bytes, logs: Mapping[bytes, edits.Log], placements: Sequence[Placement], selects: Callable[[bytes], bool]
+    folder: bytes, logs: Mapping[bytes, Log], placements: Sequence[Placement], selects: Callable[[bytes], bool]
 ) -> list[Change]:
     """Return the changes of the selected keys at the site, oldest first. `logs` has the folder's keys and records."""
     place = operator.attrgetter("revision", "step")
-    entries = sorted((entry for log in logs.values() for entry in log.entries()), key=place)
+    entries = sorted((entry for log in logs.values() for entry in log.entries), key=place)
     written = (_Moment(own[0], own) for own in (list(group) for _, group in itertools.groupby(entries, place)))
     placed = (_Moment(_Entry(b"", _Type.PUT, one.time, one.account), (), one) for one in placements)
     moments = list(heapq.merge(written, placed, key=lambda one: one.cause.time))
@@ -70,7 +79,7 @@ def replay(
 
 
 class _Site:
-    def __init__(self, folder: bytes, logs: Mapping[bytes, edits.Log], selects: Callable[[bytes], bool]) -> None:
+    def __init__(self, folder: bytes, logs: Mapping[bytes, Log], selects: Callable[[bytes], bool]) -> None:
         self._folder, self._selects = folder, selects
         self._selected = [key for key in logs if key.startswith(folder) and selects(key)]
         self._sections_key = keys.folder_record(keys.KV_SECTIONS, folder)

@@ -187,7 +187,7 @@ async def test_a_shortened_history_names_no_wrong_author(world, monkeypatch):
     await kv(world, "put till/tax 7 --site b1")
     world.user = await world.account("night", "kv:/kv/till/")
     for number in (1, 2):
-        await kv(world, f"put till/tax {number} --site b3")
+        await kv(world, f"put till/tills {number} --site b1")
     assert await history(world) == [("7", "site:b1", ""), ("gap", "", "")]
     world.user = None
     assert "b1 (last changed by an unknown account)" in (await apply(world, BASE, SECTIONS, "--dry-run")).out

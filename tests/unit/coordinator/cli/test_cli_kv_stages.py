@@ -170,6 +170,7 @@ async def test_only_a_reader_of_the_whole_folder_sees_reasons_and_values(world):
     ],
 )
 async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, code):
+    await world.stored()
     before = (await world.store.scan(b"/kv")).items
     assert (await world.kv_apply(HELLO + "tax: 1\n", None, *words, **how)).exit == code
     assert (await world.store.scan(b"/kv")).items == before
