@@ -71,7 +71,7 @@ def write_index(folder: pathlib.Path, version: str, platforms: Sequence[wheels.P
     paths = (*folder.glob(notices.FILE), *folder.glob("lib/**/*"), *folder.glob("python/**/*"))
     others = sorted(str(path.relative_to(folder)) for path in paths if path.is_file())
     contents = ((name, (folder / name).read_bytes()) for name in (*SCRIPTS, *others))
-    if python:  # a coordinator of 0.4.0 requires each server's own Python in the list
+    if python:  # any of these can run the installer
         platforms = [one._replace(python=other) for one in platforms for other in INSTALLING_PYTHONS]
     description = {
         "version": version,

@@ -97,7 +97,7 @@ def _format_duration(seconds: int) -> str:
 
 class Waiting(Message, frozen=True, tag=6):
     """A response which says that the server is still fetching or packing the artifact, or is serving other sites
-    first. If it arrives between two `Data` messages, a client before protocol 6 reconnects and resumes its download.
+    first.
     """
 
     progress: Progress

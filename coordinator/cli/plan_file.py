@@ -23,9 +23,7 @@ from tiercast.common import decoding, limits, redaction
 
 FORMAT = 1
 WITH_OPTIONS = 2
-"""The format number of a plan file that contains rollout options. Older versions would ignore the options, so this
-number makes them reject the file.
-"""
+"""The format number of a plan file that contains rollout options. """
 STEPS = "steps"
 """The verdict for a change that needs a migration."""
 PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings

@@ -1,7 +1,6 @@
 """Reads the bandwidth limits of a site.
 
-Each limit is stored in a site label (see `rollout_settings.for_older_servers`), because older servers accept any label
-but reject unknown keys.
+Each limit is stored in a site label (see `rollout_settings.for_older_servers`).
 """
 
 from coordinator import names

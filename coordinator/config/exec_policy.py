@@ -1,6 +1,6 @@
 """Reads what a site allows `tiercast exec`, `cp` and `port-forward` to do.
 
-The compiler stores the `exec` setting in site labels, because older servers accept any label but reject unknown keys.
+The compiler stores the `exec` setting in site labels.
 """
 
 import re

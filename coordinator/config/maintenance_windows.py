@@ -1,7 +1,7 @@
 """Parses maintenance windows, and finds the window that a document sets for a site. The module is pure.
 
 A window is a list of periods of local time, such as `Mon-Thu 22:00-05:00, Sun 02:00-06:00`. The compiler stores a
-site's window in a label, because older servers accept any label but reject unknown keys.
+site's window in a label.
 """
 
 import datetime as dt

@@ -1,7 +1,6 @@
 """Defines the receivers of notifications, which a `tiercast/2` document lists under `notify`.
 
-The compiler stores the section in a label of the master site, because older servers accept any label but reject
-unknown keys.
+The compiler stores the section in a label of the master site.
 """
 
 import contextlib

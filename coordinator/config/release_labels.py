@@ -1,8 +1,7 @@
 """Reads and sets the release of Tiercast that the servers of a document run.
 
-The release is an artifact reference in a label of every site, because older servers accept any label but reject
-unknown keys. Further labels ask for the replacement of outdated worker processes.
-Only `tiercast upgrade` changes the labels. The coordinator copies them into every other document.
+The release is an artifact reference in a label of every site. Further labels ask for the replacement of outdated
+worker processes. Only `tiercast upgrade` changes the labels, which the coordinator copies into every other document.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,6 @@
 """Checks stages, and reads the rollout settings and the site time zones of a document.
 
-Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `for_older_servers` therefore
-moves the newer rollout settings into site labels, which every release accepts. Read them with `of_document` and
+A stored document has some of these settings in site labels (`for_older_servers`). Read them with `of_document` and
 `zone_name`, never from the fields of the document. The setting `replace` is not stored at all, because only the request
 that contains it needs it; see `application_sections.replaces_releases`.
 """
@@ -125,9 +124,11 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
 
 
 def for_older_servers(document: model.Document, *, has_keep: bool = False) -> model.Document:
-    """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
-    keys are moved into site labels. `has_keep` says whether the user has written the key `keep`. Beside a lone
-    `auto_revert`, that key is part of the digest even if it has its default value.
+    """Return the form of the document that is stored and signed, in which some settings are site labels. Any change of
+    this form would give unchanged documents a new digest.
+
+    `has_keep` says whether the user has written the key `keep`. Beside a lone `auto_revert`, that key is part of the
+    digest even if it has its default value.
     """
     document = _without_replace(document)
     rollout, sites = document.rollout, dict(document.sites)
@@ -137,7 +138,7 @@ def for_older_servers(document: model.Document, *, has_keep: bool = False) -> mo
             labels = {**site.labels, **{label: value for label, value in moved.items() if value}}
             sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
-    if rollout is not None and master is not None and _uses_newer_settings(rollout):
+    if rollout is not None and master is not None and _needs_label(rollout):
         only_reverts = rollout == model.Rollout(stage_time=rollout.stage_time, auto_revert=True)
         stated = {"keep": rollout.keep} if has_keep and only_reverts else {}
         text = msgspec.json.encode(msgspec.to_builtins(rollout) | stated).decode()
@@ -162,7 +163,7 @@ def _without_replace(document: model.Document) -> model.Document:
     return document
 
 
-def _uses_newer_settings(rollout: model.Rollout) -> bool:
+def _needs_label(rollout: model.Rollout) -> bool:
     has_labels = any(str(stage).startswith("label:") for stage in rollout.stages)
     if has_labels or not _RELEASED_STAGE_TIME.fullmatch(rollout.stage_time):
         return True

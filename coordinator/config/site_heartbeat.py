@@ -1,7 +1,6 @@
 """Reads the interval of the heartbeats between the coordinator and the relays of a site.
 
-The compiler stores a site's `heartbeat` setting in a label, because older servers accept any label but reject
-unknown keys.
+The compiler stores a site's `heartbeat` setting in a label.
 """
 
 from collections.abc import Mapping

@@ -4,9 +4,7 @@ Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/
 of a token is stored. A token never has more rights than its account currently has. Changing or removing an account
 updates its tokens in the same transaction, so one read is enough to authenticate a request.
 
-The tokens of single sign-on sessions are stored under a separate prefix, because coordinators of earlier releases
-would ignore a session's site limit. Those coordinators do not read the separate prefix, so they reject such a
-token.
+The tokens of single sign-on sessions are stored under a separate prefix.
 """
 
 import enum

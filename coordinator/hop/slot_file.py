@@ -8,8 +8,8 @@ Write number N overwrites the main copy and slot N % 2, and syncs once. It then 
 power cut can therefore tear only these two copies, and only while the mark is below N. "The configuration cache" in
 docs/design/reliability.md explains how a reader tells a torn write from later damage.
 
-To releases up to 0.7.0, the whole file is an ordinary state file: a header with a CRC-32, and a MessagePack array. The
-main copy begins with that array, and everything after it is one further item, which those releases ignore. Each copy
+The whole file is also an ordinary state file: a header with a CRC-32, and a MessagePack array. The
+main copy begins with that array, and everything after it is one further item. Each copy
 and the mark has a fixed length and ends with its own CRC-32. Replacing such a block never changes the CRC-32 of the
 whole file, so the header stays valid.
 

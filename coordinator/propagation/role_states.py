@@ -16,7 +16,7 @@ from tiercast.common import limits
 POSTPONES_SETTINGS = "it postpones the settings in"
 """Begins the message of a role that postpones its settings, also if the role's code is that of a warning."""
 REJECTS_SETTINGS = re.compile(r"^the program runs with earlier values|rejects revision \d+ of the settings in ")
-"""Finds a rejection in the message of `program_problem`, as roles and `Local().settings` word it since 0.10.0."""
+"""Finds a rejection in the message of `program_problem`, as roles and `Local().settings` word it."""
 
 
 class State(enum.StrEnum):

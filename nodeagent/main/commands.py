@@ -273,7 +273,7 @@ def _print_status(result: dict[str, Any]) -> None:
     for node in result["nodes"]:
         click.echo(
             f"worker    {node['node']}  {node['state']}  pid {node['pid']}  restarts {node['restarts']}"
-            + (f"  program {node['program'] or 'before 0.2.0'}" if node.get("outdated") else "")
+            + (f"  program {node['program'] or 'unknown'}" if node.get("outdated") else "")
         )
         for role in node["roles"]:
             line = f"  role    {role['role']}  {role['type']}  {role['health']}  {role['level']} {role['revision']}"

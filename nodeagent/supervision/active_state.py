@@ -71,9 +71,7 @@ class ModeGrant(msgspec.Struct, frozen=True):
     excuse: str = ""
     """For a standby, why it cannot be expected to be synced, such as `standby.STARTING`."""
     cleared: bool | None = None
-    """Whether the instance may start although it has reported a data regression. Agents before 0.5.0 compare
-    nothing.
-    """
+    """Whether the instance may start although it has reported a data regression. """
 
 
 class State(msgspec.Struct, frozen=True):
@@ -96,7 +94,7 @@ class State(msgspec.Struct, frozen=True):
     Like `crashed` and `stop_problem`, the value is copied to the corresponding field of `activity.InstanceReport`.
     """
     directory: str | None = None
-    """The `directory` with which the program runs. Role hosts before release 0.4.0 do not report it."""
+    """The `directory` with which the program runs."""
     planned: bool = False
     starting: bool = False
     failing: bool = False
@@ -110,7 +108,7 @@ class State(msgspec.Struct, frozen=True):
     blocked_s: float = 0.0
     """Since when the role host has been unable to start the program, or 0."""
     renewal_file: str = ""
-    """The file in memory in which the role host looks for renewals of the lease. Role hosts before 0.6.0 have none."""
+    """The file in memory in which the role host looks for renewals of the lease."""
 
 
 class ActiveEntry(msgspec.Struct, frozen=True):

@@ -1,9 +1,8 @@
 """Reads and writes the files that describe the data of a program with standbys. The files are in the role's state
 directory, so they disappear or age together with it.
 
-- The server agent writes the *marker*, which identifies this copy of the data. The server agent therefore also marks
-  the data of programs that an older role host runs. If the role has a `data_directory`, the marker is valid only
-  together with its copy in that folder.
+- The server agent writes the *marker*, which identifies this copy of the data. If the role has a `data_directory`,
+  the marker is valid only together with its copy in that folder.
 - The role host records a *planned stop*, so that a standby can be checked against it after the role host is gone.
 - The role host records a *fingerprint* of the files that a stopped program has left in its `data_directory`. Commands
   such as `cp -r old/* new/` omit the hidden copy of the marker, and the fingerprint then shows that the data is the

@@ -50,9 +50,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     until: float = 0.0
     """When the freeze ends or the maintenance window opens, as Unix time, or 0 if the site waits for neither."""
     artifacts: tuple[str, ...] | None = None
-    """The artifacts that the site's programs really run. The field is null if the site's roles use no artifacts, or if
-    the coordinator is older than 0.7.0.
-    """
+    """The artifacts that the site's programs really run. The field is null if the site's roles use no artifacts."""
     pins: Mapping[str, str] = {}
     """The site's own values of the variables that select the application's artifacts. If the application has no
     artifacts, these are all variables in the site's entry in the application.

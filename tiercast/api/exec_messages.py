@@ -29,7 +29,7 @@ TAKEN_OVER = "another command has resumed the upload"
 ANY_MODE = 0o666
 """The mode of an upload's source if the caller does not state it."""
 READ_BY_OTHERS = 0o044
-"""The permissions that a server of 0.5.0 gives to every new file, whatever the mode of its source."""
+"""A file that lacks one of these permissions is private."""
 
 STDOUT, STDERR = 1, 2
 HEADER_BYTES = 5

@@ -91,7 +91,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class ReportRequest(msgspec.Struct, frozen=True):
-    """Requests the state of a server's jobs. Servers before release 0.4.0 ignore the request's content."""
+    """Requests the state of a server's jobs."""
 
     known: Mapping[str, str] = {}
     """For each job, the id of the last finished run that the coordinator knows. The report omits the earlier runs."""

@@ -32,7 +32,7 @@ class Disk(msgspec.Struct, frozen=True):
     """
 
     def __post_init__(self) -> None:
-        if self.state == OK and self.is_low:  # servers before 0.5.0 report no state
+        if self.state == OK and self.is_low:
             msgspec.structs.force_setattr(self, "state", NEARLY_FULL)
 
     @property

@@ -204,7 +204,7 @@ class Readers(msgspec.Struct, frozen=True, kw_only=True):
     unknown: int = 0
     """The other roles that may read the folder, but do not report."""
     servers: int | None = None
-    """How many servers have listed their programs. A coordinator before 0.11.0 asks none, and omits the field."""
+    """How many servers have listed their programs."""
     waiting_servers: tuple[str, ...] = ()
     """The connected servers that have not listed their programs, or have not stored the current keys."""
     offline_servers: tuple[str, ...] = ()

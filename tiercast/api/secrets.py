@@ -43,7 +43,7 @@ class Unconfirmed(msgspec.Struct, frozen=True):
 
 class Programs(msgspec.Struct, frozen=True):
     """The running programs that have reported their secrets. The response to a change describes them before that
-    change. A coordinator before 0.11.0 lists none.
+    change.
     """
 
     uses: tuple[ProgramUse, ...] = ()

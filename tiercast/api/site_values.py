@@ -113,7 +113,7 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
     """The sites that are already invalid, and stay so."""
     is_published: bool = True
     losses: tuple[Loss, ...] | None = None
-    """All losses after the change, or null if the coordinator is too old to find them."""
+    """All losses after the change."""
 
 
 class ReadSites(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -1,8 +1,7 @@
 """Recognises the errors with which an older web role or coordinator rejects a request that it does not support.
 
-Releases 0.1.0 and 0.2.0 have no error codes for these cases, so only the text of the error identifies them. This
-module is the only place that reads such a text. It converts the text to a `Code`, and all callers branch on that
-code. Later versions must keep sending the same words, because the web role and the command line may be of any version.
+These cases have no error codes, so only the text identifies them, and no other module reads that text. The words must
+stay the same, because the web role and the command line may be of another version during an upgrade.
 """
 
 import enum

@@ -220,7 +220,7 @@ def readings(
     There is a second reading only within a union. Suppose that `store` is a disk with an integer `size`, or a bucket
     whose schema does not mention `size`. The first reading chooses the alternatives that fit the names and tags of the
     keys, so for a disk, `store/size=10` is the number 10. The second reading decodes each key by itself, and leaves
-    "10" as text, because a bucket would accept any value. Folders that version 0.9.0 accepted depend on that reading.
+    "10" as text, because a bucket would accept any value. Stored folders depend on that reading.
     """
     texts = key_tree.drop_placeholders(texts)
     yield (first := _decode(key_tree.nest(texts), shape))

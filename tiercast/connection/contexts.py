@@ -30,7 +30,7 @@ _POLL_S = 0.01
 _NO_LOCKS = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 _FILE = "tiercast/contexts.yaml"
 LEARNED_MARK = "//"
-"""Ends each address that a client has learned. Earlier releases reject a new key, but ignore these slashes."""
+"""Ends each address that a client has learned."""
 
 
 class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

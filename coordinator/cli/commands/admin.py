@@ -324,11 +324,11 @@ def create(  # noqa: PLR0913 one parameter per option
 
 
 @token.command()
-@click.argument("folder", metavar="ID|DIR", type=click.Path())  # the released name of the argument
+@click.argument("target", metavar="ID|DIR", type=click.Path())
 @options.system
 @printing.output_option(*_RESULT_FORMS)
 @yes_option.accepted
-def renew(folder: str, form: str) -> int:
+def renew(target: str, form: str) -> int:
     """Make an API token valid for its original lifetime again.
 
     The token itself stays the same, so the programs that use it keep running. An administrator renews a token by its
@@ -338,7 +338,7 @@ def renew(folder: str, form: str) -> int:
     written, so that the certificate is renewed too. You then do not need to log in, because the token in DIR authorises
     the request.
     """
-    console, target = session.current(), folder
+    console = session.current()
     if pathlib.Path(target).is_dir():
         return _renew_with_certificate(console, pathlib.Path(target), form)
     identifier = tokens.public_id(target.strip()) or target  # if a whole token was given, only its id is sent

@@ -1,8 +1,7 @@
 """Warns about each `{address:ROLE}` and `{port:ROLE}` reference that does not resolve (rule S08). Such a reference
 stays in the parameters as plain text.
 
-An unresolved reference is not an error, because release 0.1.0 accepted any text in braces. The revisions of that
-release must remain valid.
+An unresolved reference is not an error, because `tiercast/1` accepts any text in braces.
 """
 
 from coordinator.config import expansion, references

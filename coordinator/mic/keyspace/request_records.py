@@ -190,7 +190,7 @@ def limit_error(account: str) -> errors.BusyError:
     return errors.BusyError(
         f"the account {account} has sent too many requests with an Idempotency-Key "
         f"(limit {limits.KV_REPEATABLE} in {TTL_S / 60:.0f} minutes)",
-        hint="use the Python client of 0.7.0 or later, or keys of the form session:ID:NUMBER",
+        hint="use the Python client, or keys of the form session:ID:NUMBER",
     )
 
 

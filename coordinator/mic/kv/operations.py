@@ -29,7 +29,6 @@ from tiercast.common import limits
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
 EVENT_BYTES = 150  # of an event in a response, besides its key and value
-EXEMPT_PREFIX_KEYS = 10_000  # the limit on a deletion up to 0.8.0, which ignored the end of its range
 
 
 class ReadSpace(Protocol):
@@ -493,20 +492,13 @@ async def check_leases_and_deletes(access: Access, branches: transactions.Branch
 
 
 async def _check_deleted_keys(store: port.Store, ranges: Sequence[port.KeyRange]) -> None:
-    """Raise `TooLargeError` if the ranges together have too many keys for one deletion. Ranges that earlier releases
-    accepted, because few keys have the start of any range as their prefix, are exempt.
-    """
-
-    async def count(bounds: port.KeyRange) -> int:
-        return (await store.scan(keys.KV, limit=1, between=bounds)).count
-
-    total = sum([await count(bounds) for bounds in ranges])
-    for start, _end in ranges if total > limits.KV_DELETE_KEYS else ():
-        if await count((start, commands.prefix_end(start))) > EXEMPT_PREFIX_KEYS:
-            raise errors.TooLargeError(
-                f"too many keys to delete in one request: {total} (limit {limits.KV_DELETE_KEYS})",
-                hint="delete the keys in several requests with longer prefixes",
-            )
+    """Raise `TooLargeError` if the ranges together have too many keys for one deletion."""
+    total = sum([(await store.scan(keys.KV, limit=1, between=bounds)).count for bounds in ranges])
+    if total > limits.KV_DELETE_KEYS:
+        raise errors.TooLargeError(
+            f"too many keys to delete in one request: {total} (limit {limits.KV_DELETE_KEYS})",
+            hint="delete the keys in several requests with longer prefixes",
+        )
 
 
 _TARGETS: Final = {

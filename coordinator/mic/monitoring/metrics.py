@@ -106,7 +106,7 @@ async def _count(ctx: context.RequestContext) -> None:
             continue  # the server is still due
         if ack is None or (failure is not None and failure.is_temporary):
             totals.record_miss(server, now)
-        else:  # a server of an older release does not know the request
+        else:
             totals.record_counts(
                 server,
                 ack.epoch,

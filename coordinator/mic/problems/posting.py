@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import anyio
 
 from coordinator.config import receivers
-from coordinator.mic.external import connections, https
+from coordinator.mic.external import https
 from coordinator.mic.problems import outbox
 
 TIMEOUT_S = 10.0
@@ -45,11 +45,3 @@ def _retry_after_s(headers: Mapping[str, str], wall: float) -> float:
     except (ValueError, OverflowError):
         return 0.0
     return max(0.0, date.replace(tzinfo=date.tzinfo or dt.UTC).timestamp() - wall)
-
-
-async def post(url: str, body: bytes) -> str:
-    """Return why the webhook has not accepted the body, or an empty string. This is the interface of release 0.5.0."""
-    try:
-        return (await send(url, body, receivers.Receiver(url), 0.0)).cause
-    except connections.ServiceRequestError as error:
-        return error.cause

@@ -71,7 +71,7 @@ def _decode(target: objects.Target, document: model.Document) -> tuple[PendingCh
     restart_policy = target.restart_policy
     if restart_policy is None:
         return ()
-    if restart_policy.pending is None:  # release 0.3.0 applies its window to all servers
+    if restart_policy.pending is None:  # a stored target of 0.3.0 has one window for all servers
         conditions = restart_policy.conditions_of_0_3
         pointers = filter(None, (target.active, target.prepared))
         return tuple(

@@ -20,7 +20,7 @@ VERSIONS_BYTES = 4096  # of one report, because the table keeps thousands of the
 def check(person: accounts.Person, ack: readers.Ack) -> readers.Ack:
     """Return the report as the table keeps it. Raises `NotAllowedError` if it has secrets that the token may not read.
 
-    A client before release 0.11.0 reports no secrets, so it may use any that its token's scopes reveal.
+    A program that reports no secrets may use any that its token's scopes reveal.
     """
     if (used := ack.secrets) is None:
         if not (revealed := [one.prefix for one in person.scopes if one.area == scopes.REVEAL]):

@@ -1,4 +1,4 @@
-"""Reads and writes the releases of single applications in the store. Releases up to 0.5.0 ignore these keys."""
+"""Reads and writes the releases of single applications in the store."""
 
 from collections.abc import Mapping
 

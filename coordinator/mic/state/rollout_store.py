@@ -1,5 +1,5 @@
-"""Reads and writes the rollout record in the store, together with the summaries that older coordinators read and
-the documents of a migration in progress.
+"""Reads and writes the rollout record in the store, together with its summaries and the documents
+of a migration in progress.
 """
 
 from typing import TypeVar
@@ -20,8 +20,8 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
     record: rollout_record.Record
     fingerprint: bytes
-    """Identifies the summaries that were written with the record. If the stored summaries no longer match, a
-    0.2.0 coordinator has changed them.
+    """Identifies the summaries that were written with the record. If the stored summaries do not match, the
+    record is rebuilt from them.
     """
 
 
@@ -71,8 +71,7 @@ OWED = msgspec.msgpack.Decoder(rollout_record.Record)
 async def load(store: port.Reader, target: objects.Target) -> Latest:
     """Load the most recent rollout from the store.
 
-    A coordinator of an older release may have changed the rollout without updating the rollout record. The returned
-    record includes such changes.
+    In a store of 0.2.0 or earlier, the rollout record may be missing or outdated. The returned record is correct.
     """
     staged = await _read(store, keys.STAGED, records.STAGED)
     unconfirmed = await _read(store, keys.UNCONFIRMED, records.UNCONFIRMED)
@@ -105,8 +104,7 @@ async def _read(store: port.Reader, key: bytes, decoder: msgspec.msgpack.Decoder
 def _reconcile_record(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
     """Correct a stored rollout record, using `target`, which says which revisions are really active and prepared.
 
-    The record can be wrong because a coordinator of an older release does not know about the rollout. Such a
-    coordinator may have activated, replaced or withdrawn the rollout's revision.
+    In a store that 0.1.0 has written last, the rollout's revision may have been activated, replaced or withdrawn.
     """
     is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):

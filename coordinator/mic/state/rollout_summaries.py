@@ -1,10 +1,8 @@
-"""Converts between the rollout record and the three records that release 0.2.0 stores instead, here called
-summaries.
+"""Converts between the rollout record and its three summaries: of a staged rollout, a confirmation and a migration.
 
-The coordinator writes the summaries together with every rollout record, so that a 0.2.0 coordinator can continue
-the rollout after a failover or a downgrade. If 0.2.0 cannot carry out a rollout, the summary shows the rollout as
-paused and gives the reason. If a 0.2.0 coordinator has changed the summaries, the rollout record is rebuilt from
-them.
+The coordinator writes the summaries together with every rollout record, and `confirm` and the migration view read
+them. A summary that cannot describe a rollout shows it as paused. A store of 0.2.0 has only the summaries, so the
+rollout record is rebuilt from them.
 """
 
 import hashlib
@@ -16,11 +14,11 @@ from coordinator.config import replica_sets
 from coordinator.mic.state import records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record, State
 
-NEEDS_UPGRADE = "this rollout uses options that need version 0.3.0; upgrade the coordinator, or abort the rollout"
+NOT_DESCRIBED = "this rollout uses options that its summary cannot describe"
 
 
 class LegacySummaries(msgspec.Struct, frozen=True, array_like=True):
-    """The most recent staged rollout, confirmation and migration, in the format that 0.2.0 coordinators read."""
+    """The most recent staged rollout, confirmation and migration."""
 
     staged: records.LegacyStagedRollout | None = None
     trial: records.UnconfirmedRevision | None = None
@@ -32,7 +30,7 @@ class LegacySummaries(msgspec.Struct, frozen=True, array_like=True):
 
 
 def update_from_record(summaries: LegacySummaries, record: Record) -> LegacySummaries:
-    """Update the summaries that 0.2.0 coordinators read, so that they match a rollout record.
+    """Update the summaries, so that they match a rollout record.
 
     There are three summaries: one for stages, one for confirmations and one for migrations. If the rollout does not
     use a feature, the summary for that feature stays unchanged.
@@ -56,7 +54,7 @@ def _staged_summary(record: Record) -> records.LegacyStagedRollout:
     if record.activated:
         state, reason = State.DONE, ""
     elif _exceeds_legacy_format(record):
-        state, reason = State.PAUSED, NEEDS_UPGRADE
+        state, reason = State.PAUSED, NOT_DESCRIBED
     return records.LegacyStagedRollout(
         version=record.version,
         digest=record.steps[0].digest,
@@ -81,9 +79,9 @@ def _staged_summary(record: Record) -> records.LegacyStagedRollout:
 def _unconfirmed_summary(record: Record) -> records.UnconfirmedRevision | None:
     confirmation = record.confirmation
     if confirmation is None or (record.awaits_confirmation and not record.activated):
-        return None  # 0.2.0 can only revert an active revision
+        return None  # the summary describes only an active revision
     previous = record.base
-    if record.migration is not None:  # 0.2.0 reverts one step, as the servers do
+    if record.migration is not None:  # the summary reverts one step, as the servers do
         previous = record.previous
     seconds, until = record.policy.confirm_s, confirmation.until
     return records.UnconfirmedRevision(
@@ -109,7 +107,7 @@ def _migration_summary(record: Record) -> records.LegacyMigration | None:
 
 
 def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record | None:
-    """Rebuild a rollout record from the summaries that a 0.2.0 coordinator has written. Choose the rollout in
+    """Rebuild a rollout record from stored summaries. Choose the rollout in
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """
     staged = from_staged(summaries)

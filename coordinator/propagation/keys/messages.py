@@ -61,11 +61,11 @@ class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """For each published key prefix, the digest of the Merkle tree of its keys."""
     grants: tuple[Grant, ...] | None = None
     """The valid tokens among those that the site's relays list. The field is None if no relay of the site has an
-    etcd port, or if the coordinator is older than version 0.4.0.
+    etcd port.
     """
     deleted_until: int | None = None
     """The highest revision at which any key was created that has been deleted since, or an upper limit for that
-    revision. See `history.may_hide_transient_keys`. The field is None if the coordinator is older than version 0.4.0.
+    revision. See `history.may_hide_transient_keys`. The field is None in a stored copy of 0.3.0.
     """
     last_purge: int = 0
     """The revision of the last purge of any key. When it changes, a receiver rewrites its file of keys."""

@@ -3,8 +3,7 @@
 Each record begins with its run's name, and has a checksum. A reader can therefore find the records that follow a
 damaged one, and never takes a part of a value for a record of this run.
 
-A record may be preceded by the sender's ID of its entry, so that one sync stores both. Releases up to 0.6.0 read all
-entries of such a file, but report the file as damaged.
+A record may be preceded by the sender's ID of its entry, so that one sync stores both.
 """
 
 import struct

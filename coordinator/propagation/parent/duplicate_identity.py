@@ -1,5 +1,5 @@
-"""Detects two machines that share one identity although `seniority` cannot tell them apart, because they run a release
-before 0.5.0 or were copied with their memory. New connections then keep replacing live connections of the same child.
+"""Detects two machines that share one identity although `seniority` cannot tell them apart, because they were copied
+with their memory. New connections then keep replacing live connections of the same child.
 This module does no I/O.
 
 A child that reconnects after a network failure is not counted, because its previous connection was already silent.

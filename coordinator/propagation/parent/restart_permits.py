@@ -52,7 +52,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     application: str = ""
     """The application that restarts, or an empty string if the server has no applications."""
     number: int = 0
-    """Identifies the request among those of its connection. An older agent sends none."""
+    """Identifies the request among those of its connection."""
     is_return: bool = False
     """Whether the server gives back the permit that it has received for the request `number`."""
 

@@ -37,8 +37,8 @@ class IdentityArbiter:
         self._boots: dict[Hashable, tuple[str, ...]] = {}
 
     def new_machine_wins(self, server: Hashable, held: messages.Claim | None, new: messages.Claim | None) -> bool:
-        """Return whether the machine `new` takes the place of the connected machine `held`. A release before 0.5.0
-        makes no claim, and the newer connection then wins.
+        """Return whether the machine `new` takes the place of the connected machine `held`. Without a claim, the
+        newer connection wins.
         """
         if held is None or new is None:
             return True

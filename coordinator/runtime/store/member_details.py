@@ -51,8 +51,7 @@ async def fetch(local_state: server_state.ServerState) -> Details:
             reasons.append(f"{other.server}: {redaction.reason(problem)}")
     raise errors.NotFoundError(
         f"no other coordinator has sent the list of the store's members ({'; '.join(reasons) or 'none is known'})",
-        hint="one of the other coordinators must be active, and run version 0.9.0 or newer; if there is none, run "
-        "`tiercast store recover`",
+        hint="one of the other coordinators must be active; if there is none, run `tiercast store recover`",
     )
 
 

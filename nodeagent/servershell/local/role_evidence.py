@@ -12,7 +12,7 @@ from tiercast.api import program_messages
 
 PROBLEMS = 16  # of one role; a program has one for each model that rejects its folder
 _REJECTION = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")
-"""The problem that `reports.RoleProblem` records. A client of release 0.10.0 reports in no other way."""
+"""The problem that `reports.RoleProblem` records."""
 
 
 class Rejection(NamedTuple):

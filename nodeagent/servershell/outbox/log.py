@@ -92,9 +92,7 @@ class Log:
                 self.seal()
 
     def seal(self) -> None:
-        """End the run, sync the senders' IDs and remove them from the newest file, which releases up to 0.6.0 would
-        report as damaged. Raises `OSError` on failure.
-        """
+        """End the run, sync the senders' IDs and remove them from the newest file. Raises `OSError` on failure."""
         self._run = ""
         if not self._files or not (file := self._files[-1]).sender_bytes:
             return

@@ -132,10 +132,7 @@ class ExecRequests:
 
     def _clean_up(self) -> None:
         self._expire_uploads()
-        for directory in (
-            self._directory,
-            *self._directory.glob("*"),
-        ):  # 0.4.0 had one directory for all commands
+        for directory in self._directory.glob("*"):
             orphans.kill_all(directory)
         shutil.rmtree(self._directory, ignore_errors=True)
 

@@ -7,8 +7,7 @@ on the documents, so it also holds while the site is offline and after a restart
 
 A side on another server is a partner, like another user of a secret (`rotation`), and reports its value when it is
 asked. Such a call counts only while both roles stay on their servers, because a role that starts on another server need
-not have waited for the new value. The second instance of a role with `standby_on` follows, but is never followed,
-because a coordinator older than 0.7.0 gives it no window.
+not have waited for the new value. The second instance of a role with `standby_on` follows, but is never followed.
 Roles are compared by identity, because the same switch may rename them.
 """
 

@@ -455,7 +455,7 @@ def _restart_without_keep(waiting: planning.Schedule) -> restart_gate.Restart:
 
 
 def _describe_wait(wait: restart_gate.Wait, waiting: planning.Schedule) -> str:
-    """Explain a wait. Older coordinators read the last revision number in the message, and `restarts.POSTPONES`."""
+    """Explain a wait. The coordinator may read the last revision number in the message, and `restarts.POSTPONES`."""
     revision = f"revision {waiting.revision}"
     match wait.reason:
         case _Reason.FREEZE:

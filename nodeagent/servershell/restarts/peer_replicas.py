@@ -47,7 +47,7 @@ class State(msgspec.Struct, frozen=True, array_like=True):
     serving: frozenset[names.RoleName] = frozenset()
     """The roles that serve with earlier parameters."""
     version: names.Version = names.NO_VERSION
-    """The revision that the server runs. Agents before protocol 7 omit all fields from `serving` on."""
+    """The revision that the server runs."""
     is_waiting: bool = False
     """Whether the server waits to start a newer revision."""
     target: names.Serial = names.NO_SERIAL
@@ -209,7 +209,7 @@ async def query_replicas(
 async def fetch_progress(
     env: driver.DriverEnv, addresses: Mapping[names.ServerName, str], own: names.Serial, application: str = ""
 ) -> dict[names.ServerName, rotation.Progress]:
-    """Return how far each partner is with a rotation. `own` is this server's target. Older agents are left out."""
+    """Return how far each partner is with a rotation. `own` is this server's target."""
     return {
         name: msgspec.structs.replace(report.progress, is_behind=report.progress.is_behind or report.target < own)
         for name, report in (await fetch_peer_states(env, addresses, application)).items()

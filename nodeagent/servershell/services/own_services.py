@@ -43,7 +43,7 @@ def _apply_ack(service: service_messages.Service, worker: node.Node | None) -> s
 
 
 def _state_from_code(ack: messages.RoleAck) -> str:
-    """Return the state of a role whose ack describes no healthy program, as in all acks before protocol 8."""
+    """Return the state of a role whose ack describes no healthy program."""
     if ack.serves:  # the earlier parameters may be those of a standby or a one-off program, or have another port
         return service_messages.UNKNOWN
     if ack.level is not messages.Level.READY or ack.outcome is not messages.Outcome.OK:

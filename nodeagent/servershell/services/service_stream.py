@@ -2,8 +2,7 @@
 
 The watching server sends a `peer_replicas.WatchRequest`. The other server then sends a `Report` at once and after each
 change, in pieces that end with an empty message. An empty message on its own is a heartbeat. The watching server
-responds to both with an empty message, so that each end notices the other's silence. An agent before protocol 8 closes
-the connection instead.
+responds to both with an empty message, so that each end notices the other's silence.
 """
 
 import msgspec

@@ -18,7 +18,7 @@ from bench import ports
 from coordinator import names
 from coordinator.api.etcd import listener, service, watches
 from coordinator.domains import accounts
-from coordinator.mic.kv import limit_usage, operations
+from coordinator.mic.kv import limit_usage
 from coordinator.mic.problems import of_system
 from coordinator.store import commands, port
 from coordinator.trust import authority, certificates
@@ -196,7 +196,6 @@ async def test_roots_that_are_trusted_later_are_believed_without_a_restart(tmp_p
 
 async def test_a_deletion_is_limited_by_the_keys_in_its_ranges(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "KV_DELETE_KEYS", 4)
-    monkeypatch.setattr(operations, "EXEMPT_PREFIX_KEYS", 2)
     async with etcd_shop.opened(tmp_path) as shop:
         for folder, count in (("a", 9), ("b", 3), ("c", 3), ("d", 5)):
             for number in range(count):
@@ -204,12 +203,12 @@ async def test_a_deletion_is_limited_by_the_keys_in_its_ranges(tmp_path, monkeyp
         for words, stdin, count in (
             (("del", "a/", "--prefix"), "", 9),
             (("del", "b/", "d"), "", 6),
+            (("del", "b/0", "--from-key"), "", 11),
             (("txn",), "\ndel b/ --prefix\ndel c/ --prefix\n\n\n", 6),
         ):
             code, _out, error = await shop.etcdctl(*words, stdin=stdin)
             assert (code, f"too many keys to delete in one request: {count} (limit 4)" in error) == (1, True), error
         assert await shop.good("del", "a/", "a/4") == "4\n", "the keys after the end do not count"
-        assert await shop.good("del", "b/0", "--from-key") == "11\n", "0.8.0 accepts this range"
 
 
 async def test_one_stream_has_all_watches_of_its_account(tmp_path, monkeypatch):

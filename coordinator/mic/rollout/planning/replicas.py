@@ -25,7 +25,7 @@ def restarts(
 ) -> dict[names.ServerId, tuple[str, ...]]:
     """Map each server to the replica sets of the roles that the change restarts or stops on that server.
 
-    In `tiercast/1`, all roles of one type that have no template are replicas of each other, as in release 0.2.0.
+    In `tiercast/1`, all roles of one type that have no template are replicas of each other.
 
     The servers that share a rotated secret are left out. They get the revision together, and take turns on their own.
     """

@@ -24,7 +24,7 @@ _EARLIER_GENERATION = 0
 
 def freezes_in_target(target: objects.Target, known: Iterable[records.Hold], wall: float) -> tuple[records.Hold, ...]:
     """Return the freezes in force according to a target. A freeze keeps its author and its reason if it is `known`."""
-    # A target of release 0.4.0 lists only the freezes of the sites that owe a change.
+    # A stored target of 0.4.0 lists only the freezes of the sites that owe a change.
     listed = (
         target.freezes if target.freezes is not None else target.restart_policy.frozen if target.restart_policy else ()
     )
@@ -192,7 +192,7 @@ def _add_return_conditions(
     keeps = (*_keeps_of_lost_changes(lost, restored), *([policy.keep_of(document)] if is_replaced else ()))
     keep = max(keeps, key=lambda one: one.replicas, default=objects.MinReadyReplicas())
     settings_or_new = settings or objects.RestartPolicy("", pending=())
-    if not keep.replicas or settings_or_new.pending is None:  # release 0.3.0 has one `keep` for all restarts
+    if not keep.replicas or settings_or_new.pending is None:  # a stored target of 0.3.0 has only one `keep`
         return settings
     servers = set(document.servers)
     if lost.early is not None and not is_replaced:

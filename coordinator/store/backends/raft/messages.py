@@ -94,7 +94,7 @@ class InstallSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=5):
     data: bytes
     last: bool
     size_bytes: int = 0
-    """The size of the whole snapshot. Older versions do not send this field."""
+    """The size of the whole snapshot."""
 
 
 class InstallResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -119,8 +119,7 @@ class LostEntriesNotice(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
     acknowledged all entries up to `index` to this leader.
 
-    Older versions do not know this message. The leader therefore sends it only to members that have sent a
-    `LogSummary`.
+    The leader sends it only to members that have sent a `LogSummary`.
     """
 
     term: int

@@ -54,7 +54,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     level: int = 1
     """The highest feature level that the sender supports."""
     summary: messages.LogSummary | None = None
-    """A summary of the sender's log. Older versions do not send this field."""
+    """A summary of the sender's log."""
     revoked_keys: int = 0
     """The number of revoked keys that the sender knows. It has closed every connection that used one of them."""
     digest_format: int = 0

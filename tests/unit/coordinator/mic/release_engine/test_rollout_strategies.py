@@ -383,7 +383,7 @@ async def test_plan_takes_the_rollout_options(chain):
 
 @pytest.mark.parametrize(
     ("options", "summary"),
-    [({"stages": ("1", "rest")}, ("running", "")), (PILOT, ("paused", rollout_summaries.NEEDS_UPGRADE))],
+    [({"stages": ("1", "rest")}, ("running", "")), (PILOT, ("paused", rollout_summaries.NOT_DESCRIBED))],
 )
 async def test_a_coordinator_of_0_2_0_sees_the_rollout_and_can_end_it(chain, options, summary):
     await chain.change(document("v2"), 4, **options)

@@ -182,16 +182,23 @@ async def test_a_slow_receiver_delays_no_other(hook):
         hook.released.set()
 
 
+async def cause_of_failure(url):
+    try:
+        return (await posting.send(url, b"{}", receivers.Receiver(url), 0.0)).cause
+    except posting.connections.ServiceRequestError as error:
+        return error.cause
+
+
 async def test_a_failed_delivery_names_its_cause_without_the_url_and_follows_no_redirect(hook, monkeypatch):
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
-        refused = await posting.post(f"http://127.0.0.1:{unused.getsockname()[1]}/token", b"{}")
+        refused = await cause_of_failure(f"http://127.0.0.1:{unused.getsockname()[1]}/token")
     assert refused == "the connection failed (Connection refused)"
-    assert "redirect (HTTP status 307)" in await posting.post(f"{hook.url}307", b"{}")
-    assert await posting.post(f"{hook.url}429", b"{}") == "it responded with HTTP status 429"
+    assert "redirect (HTTP status 307)" in await cause_of_failure(f"{hook.url}307")
+    assert await cause_of_failure(f"{hook.url}429") == "it responded with HTTP status 429"
     assert hook.paths == ["307", "429"]
     monkeypatch.setattr(posting, "TIMEOUT_S", 0.05)
-    assert await posting.post(f"{hook.url}slow", b"{}") == "it did not respond within 0.05 s"
+    assert await cause_of_failure(f"{hook.url}slow") == "it did not respond within 0.05 s"
 
 
 @pytest.mark.parametrize(
