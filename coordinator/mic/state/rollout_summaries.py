@@ -125,7 +125,7 @@ def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record |
 
 
 def from_staged(summaries: LegacySummaries) -> Record | None:
-    """Rebuild the record of the most recent staged rollout from its summary in the format of release 0.2.0. Return
+    """Rebuild the record of the most recent staged rollout from its summary. Return
     None if there has been no staged rollout.
     """
     staged = summaries.staged
@@ -187,7 +187,7 @@ def from_unconfirmed(summaries: LegacySummaries, digest: names.Digest) -> Record
 
 
 def from_migration(summaries: LegacySummaries) -> Record | None:
-    """Rebuild the rollout record of the most recent migration from its summary in the format of release 0.2.0.
+    """Rebuild the rollout record of the most recent migration from its summary.
     Return None if there has been no migration.
     """
     summary = summaries.migration

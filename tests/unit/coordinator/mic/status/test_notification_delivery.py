@@ -12,6 +12,7 @@ import pytest
 from aiohttp import test_utils, web
 
 from coordinator.config import receivers
+from coordinator.mic.external import connections
 from coordinator.mic.problems import formats, notifying, outbox, posting, register
 from coordinator.mic.state import alert_destinations
 from tests.support import branches, mic_world
@@ -185,7 +186,7 @@ async def test_a_slow_receiver_delays_no_other(hook):
 async def cause_of_failure(url):
     try:
         return (await posting.send(url, b"{}", receivers.Receiver(url), 0.0)).cause
-    except posting.connections.ServiceRequestError as error:
+    except connections.ServiceRequestError as error:
         return error.cause
 
 
