@@ -38,7 +38,7 @@ class WaitResult(msgspec.Struct, frozen=True):
 class Waiter:
     """Waits for one rollout and prints its progress."""
 
-    def __init__(  # noqa: PLR0913 released arguments
+    def __init__(  # noqa: PLR0913 the options are keywords
         self,
         console: session.Session,
         client: api_client.Client,

@@ -26,7 +26,7 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
         ref_template="#/$defs/{name}",
     )
     components = dict(components)
-    # A variable is the last alternative, as for other keys, so that the released alternatives keep their positions.
+    # A variable is the last alternative, as for other keys.
     components["SourceRole"]["properties"]["count"]["anyOf"].sort(key=lambda one: one["type"] == "string")
     params_schemas = {kind: _resolve_ref(schema, components) for kind, schema in zip(structs, schemas, strict=True)}
     for kind in kinds:

@@ -14,7 +14,6 @@ from tiercast.common import settings
 from tiercast.connection.portable import agent, exceptions, runtimes
 
 VARIABLE = "TIERCAST_SOCKET"
-RESPONSE_S, RETRY_S = agent.RESPONSE_S, agent.RETRY_S
 
 
 def path(environment: Mapping[str, str], directory: str | None) -> str:
@@ -42,17 +41,6 @@ def converting_errors() -> Iterator[None]:
         yield
     except exceptions.TiercastError as error:
         raise _convert_error(error) from error.__cause__
-
-
-def check_response(line: bytes) -> bytes:
-    """Return one line of a response unchanged. Raises `TiercastError` if it reports an error or is incomplete."""
-    with converting_errors():
-        return agent.checked(line)
-
-
-def unreachable_error(place: str, error: OSError) -> errors.TiercastError:
-    """Convert a failure to connect to the server agent's socket into an error with a hint for the user."""
-    return _convert_error(agent.unreachable(place, error))
 
 
 def ask(place: str, request: Mapping[str, object]) -> bytes:

@@ -40,7 +40,7 @@ def stages_path(applied: base.Applied) -> str:
     return f"{path}{'&' if '?' in path else '?'}revision={applied.version.revision}"
 
 
-def rollout_views(  # noqa: PLR0913 released arguments
+def rollout_views(  # noqa: PLR0913 the options are keywords
     poller: polling.Poller,
     rollout: str,
     deadline: float,

@@ -14,11 +14,10 @@ _OF_ACTIONS = {
     "restart": _YELLOW,
     "move": _YELLOW,
     "reload": _CYAN,
-    "hot": _CYAN,
 }
-_ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |reload  |hot     )\S")
+_ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |reload  )\S")
 """Matches an action in a plan. The indent is optional, because the plan of a migration indents the lines of each
-step. Released coordinators write `hot` instead of `reload`.
+step.
 """
 
 

@@ -321,7 +321,7 @@ class SourceApplication(_Struct, frozen=True):
 
 
 class _WithApplications(model.Document, frozen=True, kw_only=True):
-    """Makes its fields keyword arguments, so that the released fields of `SourceDocument` keep their positions."""
+    """The keyword-only fields of `SourceDocument`."""
 
     applications: Annotated[
         Mapping[str, SourceApplication],

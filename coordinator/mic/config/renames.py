@@ -30,11 +30,6 @@ class InferredRenames(msgspec.Struct, frozen=True):
     sites: site_renames.RenameAnalysis = site_renames.RenameAnalysis()
 
 
-async def with_identities(ctx: context.RequestContext, document: model.Document, *, is_large: bool) -> model.Document:
-    """Return only the document of `resolve`."""
-    return (await resolve(ctx, document, None, is_large=is_large))[0]
-
-
 async def resolve(
     ctx: context.RequestContext,
     document: model.Document,

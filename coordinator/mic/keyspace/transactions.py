@@ -47,8 +47,6 @@ T = TypeVar("T")
 
 TRIES = 8  # attempts for a transaction whose keys other clients change concurrently
 LOCAL_WRITES = 256  # concurrent writes without request ids; a change of the configuration may have to wait for them
-MARKER_TTL_S = request_records.TTL_S
-MARKER_RENEWED_S = request_records.LEASE_USED_S
 SETTLE_EVERY = 16  # requests between two deletions of their results from etcd, where each deletion costs time
 CONFIRMED_S = 0.25  # after a commit, the store is assumed to have a quorum still
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both proceed

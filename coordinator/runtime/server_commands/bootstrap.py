@@ -24,7 +24,6 @@ from tiercast.common import limits, settings
 CLUSTER_BYTES = 8
 SERVER_ID_BYTES = 8
 PORTS = (limits.PORT_SHELL, limits.PORT_MIC, limits.PORT_WS)
-check_unused = staging.require_empty_directory  # kept because programs may import it by this name
 
 
 class FirstServerOptions(msgspec.Struct, frozen=True, kw_only=True):

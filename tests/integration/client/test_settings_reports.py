@@ -184,30 +184,6 @@ def test_an_async_callback_delays_the_acknowledgement_but_not_the_settings(clien
     assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ZeroDivisionError]
 
 
-@pytest.mark.parametrize("path", ["direct", "https"])
-def test_a_coordinator_that_rejects_the_newer_fields_gets_the_others(system, client, folder, path, monkeypatch):
-    """`old` has the fields of release 0.10.0."""
-    names = ("prefix", "id", "number", "host", "program", "pid", "revision", "rejected", "reason", "closed", "keys")
-    old = msgspec.defstruct("Ack", [(name, object, None) for name in names], forbid_unknown_fields=True)
-    decode, refused = msgspec.json.decode, []
-
-    def decode_as_before(body, **options):
-        if options.get("type") is readers.Ack:
-            refused.append(body)
-            decode(body, type=old)
-            refused.remove(body)
-        return decode(body, **options)
-
-    monkeypatch.setattr(msgspec.json, "decode", decode_as_before)
-    put_secret(system, f"{folder}password", PASSWORD)
-    with system.client(path=path).settings(folder, Login, secrets=folder, on_change=lambda _login: 1 / 0):
-        for size in range(3):
-            revision = client.put(f"{folder}size", str(size))
-            assert await_states(system, folder, "current")[0]["revision"] >= revision  # the coordinator writes too
-    await_states(system, folder)
-    assert refused
-
-
 def test_the_first_report_is_soon_repeated_because_it_may_have_missed_the_direct_connection(client, folder):
     pauses_s = [reports.send_ack(client._api, readers.Ack(prefix=folder, id="a", number=number)) for number in (1, 2)]
     assert pauses_s[0] < pauses_s[1] == readers.REPORT_S

@@ -85,11 +85,6 @@ class CopySender:
         self._position = position
         self._parts: Iterator[bytes] | None = None
 
-    @property
-    def last_sent(self) -> log.Position:
-        """Return the position of the last log entry that was sent to the receiving server."""
-        return self._position.end
-
     def next_frame(self, source: Source) -> Frame | None:
         """Return the next frame to send to the server that is copying the store, or None if its copy is up to date."""
         if self._parts is not None:
