@@ -95,7 +95,10 @@ def decode(chunks: Iterable[bytes], known: mvcc.State | None = None) -> mvcc.Sta
         if head is None or head.format != FORMAT:
             raise errors.DamagedError(f"the snapshot has an unknown format: {head and head.format} (expected {FORMAT})")
         commands.check_level(head.level)
-        return _state(head, items, leases, sessions)
+        empty = mvcc.State(
+            head.revision, head.compacted, head.level, head.sealed, head.counter, sessions=tree.build(sessions)
+        )
+        return with_content(empty, items, leases)
     except (msgspec.MsgspecError, ValueError) as error:
         raise errors.DamagedError(f"the snapshot cannot be decoded: {redaction.reason(error)}") from error
 
@@ -105,27 +108,18 @@ def _shared(item: port.KeyValue, known: mvcc.State) -> port.KeyValue:
     return old if old is not None and old == item else item
 
 
-def _state(
-    head: _HeaderChunk,
-    items: list[port.KeyValue],
-    leases: list[tuple[bytes, mvcc.Lease]],
-    sessions: list[tuple[bytes, mvcc.Session]],
-) -> mvcc.State:
+def with_content(state: mvcc.State, items: list[port.KeyValue], leases: list[tuple[bytes, mvcc.Lease]]) -> mvcc.State:
+    """Return the state with these keys and leases, which must be sorted, instead of its own."""
     keys, leased = [item.key for item in items], [item for item in items if item.lease]
     attached = sorted((mvcc.id_key(item.lease) + item.key, item.key) for item in leased)
     attached_bytes: Counter[bytes] = Counter()
     for item in leased:
         attached_bytes[mvcc.id_key(item.lease)] += len(item.key) + len(item.value)
-    return mvcc.State(
-        revision=head.revision,
-        compacted=head.compacted,
-        level=head.level,
-        sealed=head.sealed,
-        counter=head.counter,
+    return msgspec.structs.replace(
+        state,
         size_bytes=sum(map(len, keys)) + sum(len(item.value) for item in items),
         keys=tree.from_lists(keys, items),
         leases=tree.build(leases),
         attached=tree.build(attached),
         attached_bytes=tree.build(sorted(attached_bytes.items())),
-        sessions=tree.build(sessions),
     )

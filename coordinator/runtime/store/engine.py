@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import disk, lock, logs, private_key, secret_input
-from coordinator.mic.state import bootstrap
+from coordinator.mic.state import bootstrap, lease_records
 from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
 from coordinator.store import port
@@ -164,7 +164,7 @@ async def open_store(
     etcd_access = load_etcd_settings(local_state.root)
     if etcd_access is None:
         return await member_setup.open_store(layout.store, local_state, clock, random, current_hosts)
-    from coordinator.store.backends.etcd import restores  # noqa: PLC0415 an HTTP client, for those who need one
+    from coordinator.store.backends.etcd import copies, restores  # noqa: PLC0415 an HTTP client, which few need
     from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 as above
 
     store = etcd.EtcdStore(
@@ -176,6 +176,7 @@ async def open_store(
         held=await _lock_directory(layout.store),
     )
     store.copies = layout.store
+    store.lease_records = copies.LeaseRecords(lease_records.ttl_s, lease_records.renumber)
     store.keep_evidence(restores.Detector(disk.DirectoryDisk(layout.store), _warn_of_evidence))
     store.start_serving()
     return store

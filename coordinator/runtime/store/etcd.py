@@ -12,11 +12,11 @@ import anyio
 
 from coordinator import names
 from coordinator.host import disk
-from coordinator.mic.state import consistency_check, key_history, keys
+from coordinator.mic.state import consistency_check, key_history, keys, lease_records
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, engine, handover, inspect
 from coordinator.store import commands, membership, mvcc, port
-from coordinator.store.backends.etcd import access, administration
+from coordinator.store.backends.etcd import access, administration, copies
 from coordinator.store.backends.etcd import store as etcd
 from tiercast import errors
 from tiercast.common import clock, limits, settings
@@ -65,7 +65,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
         corrupt, `IdentityError` if it belongs to another cluster, and `InUseError` if the etcd prefix already has a
         store.
         """
-        loaded, items, inspected = self._load_for_restore(file)
+        loaded, _, inspected = self._load_for_restore(file)
 
         async def act(store: etcd.EtcdStore) -> None:
             if await administration.read_guard(store.gateway, self.used.address.prefix, self.cluster) is not None:
@@ -73,9 +73,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
                     f"etcd already has a store under {self.used.address.prefix}",
                     hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
                 )
-            await store.replace_content(
-                key_history.with_explicit_revisions(items), loaded.state.level, loaded.state.revision
-            )
+            await _replace_content(store, loaded.state)
 
         self._run(act)
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
@@ -103,6 +101,7 @@ def run_with_store(used: access.Access, cluster: names.ClusterId, act: Callable[
     async def main() -> R:
         async with etcd.EtcdStore(used, cluster, clock.SystemClock(), clock.SystemRandom(), create=False) as store:
             store.gateway.patience_s = limits.CONNECT_PATIENCE_S
+            store.lease_records = copies.LeaseRecords(lease_records.ttl_s, lease_records.renumber)
             return await act(store)
 
     return anyio.run(main)
@@ -126,15 +125,14 @@ def replace_store(used: access.Access, cluster: names.ClusterId, state: mvcc.Sta
     """Replace the store in etcd with the keys in `state`. Return a note for the operator that says where the old
     keys remain, or an empty string if there was no store.
     """
-    items = tuple(key_history.with_explicit_revisions(item for _key, item in state.keys.pairs()))
-    before = run_with_store(used, cluster, lambda store: store.replace_content(items, state.level, state.revision))
+    before = run_with_store(used, cluster, lambda store: _replace_content(store, state))
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd" if before else ""
 
 
 def read_state(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.State, str]:
     """Read the store in etcd into memory. If it cannot be read, return an empty state and the reason."""
     try:
-        return run_with_store(used, cluster, _state), ""
+        return run_with_store(used, cluster, etcd.EtcdStore.read_state), ""
     except errors.TiercastError as problem:
         return mvcc.State(), problem.message
 
@@ -145,8 +143,11 @@ async def _status(store: etcd.EtcdStore) -> port.StoreStatus:
     return await store.status()
 
 
-async def _state(store: etcd.EtcdStore) -> mvcc.State:
-    return administration.state_from_scan(await store.scan(b""), store.level)
+async def _replace_content(store: etcd.EtcdStore, state: mvcc.State) -> str:
+    """The leadership is left out, because its lease may still exist in etcd, where the old leader could renew it."""
+    items = key_history.with_explicit_revisions(item for key, item in state.keys.pairs() if key != keys.LEASE)
+    ttls = {int.from_bytes(key, "big"): lease.ttl_s for key, lease in state.leases.pairs()}
+    return await store.replace_content(items, state.level, state.revision, ttls)
 
 
 # --- several MICs -----------------------------------------------------------------------------------------------------

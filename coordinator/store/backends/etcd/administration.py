@@ -11,15 +11,14 @@ Invariants:
 - A chunk of a large value is never removed while a key refers to it.
 """
 
-import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
 import msgspec
 
 from coordinator import effects, names
-from coordinator.store import commands, mvcc, port, tree
+from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.etcd import (
     gateway,
     keys,
@@ -35,9 +34,6 @@ from coordinator.support import new_file
 from tiercast import errors
 
 ROOT_BYTES: Final = 4
-# Data is copied in transactions small enough for etcd to accept without nesting.
-BATCH_BYTES: Final = large_values.INLINE_BYTES // 2
-BATCH_PUTS: Final = 100
 KEYS_PER_READ: Final = 100  # keys read in one request
 _GUARD: Final = msgspec.json.Decoder(keys.Guard)
 _HOLDERS: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
@@ -67,11 +63,9 @@ class StoreHandle(msgspec.Struct, frozen=True):
 
 
 class BulkStore(Protocol):
-    """The store methods that are needed to export, check or fill a whole store."""
+    """The store method that is needed to check a whole store."""
 
     async def scan(self, prefix: bytes) -> port.Scan: ...
-
-    async def commit(self, txn: commands.Txn) -> port.TxnResult: ...
 
 
 # --- find or create ---------------------------------------------------------------------------------------------------
@@ -180,29 +174,6 @@ async def activate_root(
         raise errors.ConflictError("another process changed the store in etcd at the same time")
 
 
-async def copy_items(store: BulkStore, items: Iterable[port.KeyValue]) -> None:
-    """Write the items to the store in several transactions. Keys with a lease are skipped, because a lease is
-    valid only in the store that granted it.
-    """
-    for batch in _batches(items):
-        await store.commit(commands.Txn(success=batch))
-
-
-def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...]]:
-    batch: list[commands.Put] = []
-    size = 0
-    for item in items:
-        if item.lease:
-            continue
-        if batch and (size + len(item.value) > BATCH_BYTES or len(batch) == BATCH_PUTS):
-            yield tuple(batch)
-            batch, size = [], 0
-        batch.append(commands.put(item.key, item.value))
-        size += len(item.key) + len(item.value)
-    if batch:
-        yield tuple(batch)
-
-
 # --- sessions ---------------------------------------------------------------------------------------------------------
 
 
@@ -274,30 +245,10 @@ async def _is_referenced(
 # --- export and check -------------------------------------------------------------------------------------------------
 
 
-async def export(store: BulkStore, cluster: names.ClusterId, target: Path, level: int) -> int:
-    """Write the store's content, with digests, to a new snapshot file. Keys with a lease are skipped, because a
-    lease is valid only in the store that granted it.
-    """
-    scan = await store.scan(b"")
-    header = snapshot.Header(snapshot.FORMAT, cluster, log.NOTHING, ())
-    await asyncio.to_thread(_write_snapshot, target, header, state_from_scan(scan, level))
-    return scan.revision
-
-
-def state_from_scan(scan: port.Scan, level: int) -> mvcc.State:
-    """Convert the result of a scan to an `mvcc.State`. Keys that have a lease are left out."""
-    items = [item for item in scan.items if not item.lease]
-    return mvcc.State(
-        revision=scan.revision,
-        level=level,
-        size_bytes=sum(len(item.key) + len(item.value) for item in items),
-        keys=tree.build((item.key, item) for item in items),
-    )
-
-
-def _write_snapshot(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
+def write_snapshot(target: Path, cluster: names.ClusterId, state: mvcc.State) -> None:
+    """Write the store's content, with digests, to a new snapshot file."""
     with new_file.create(target) as file:
-        file.writelines(snapshot.encode(header, state))
+        file.writelines(snapshot.encode(snapshot.Header(snapshot.FORMAT, cluster, log.NOTHING, ()), state))
 
 
 async def check(store: BulkStore) -> port.CheckReport:

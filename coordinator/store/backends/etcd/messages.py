@@ -97,6 +97,7 @@ class LeaseTtlResponse(msgspec.Struct, frozen=True):
 
     header: Header = Header()
     TTL: int = 0
+    granted_ttl_s: int = msgspec.field(default=0, name="grantedTTL")
     keys: tuple[bytes, ...] = ()
 
 

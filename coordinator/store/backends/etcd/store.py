@@ -13,17 +13,18 @@ import asyncio
 import contextlib
 import functools
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeVar
 
 import msgspec
 
 from coordinator import effects, names
-from coordinator.store import commands, port
+from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.etcd import (
     access,
     administration,
+    copies,
     gateway,
     history_marks,
     keys,
@@ -94,6 +95,7 @@ class EtcdStore:
         self._held = held
         self.copies: Path | None = None
         """The directory for the snapshot that is saved before the feature level is raised."""
+        self.lease_records = copies.LeaseRecords()
         self._opened: administration.StoreHandle | None = None
         self._opening = asyncio.Lock()
         self._watches: set[watcher.EtcdWatch] = set()
@@ -142,7 +144,7 @@ class EtcdStore:
         """Close this store, and return a new one for the coordinator. Only the lock and the evidence carry over."""
         held, self._held = self._held, None
         store = EtcdStore(self._access, self._cluster, self.gateway.clock, self._random, create=self._create, held=held)
-        store.copies = self.copies
+        store.copies, store.lease_records = self.copies, self.lease_records
         store.keep_evidence(self._restores)
         await self.close()
         store.start_serving()
@@ -360,10 +362,13 @@ class EtcdStore:
         await self._open_for_write()
         await leases.check_guard(self, guard)
         lease = self._random_id() % LEASE_IDS or 1
-        request = {"ID": lease, "TTL": math.ceil(ttl_s)}
-        await self._send_exactly_once(messages.GRANT, request, errors.InUseError)
+        await self.grant_with_id(lease, ttl_s)
         self._attached.add_lease(lease)
         return lease
+
+    async def grant_with_id(self, lease: int, ttl_s: float) -> None:
+        """Create a lease with the given ID. Raises `InUseError` if etcd already has such a lease."""
+        await self._send_exactly_once(messages.GRANT, {"ID": lease, "TTL": math.ceil(ttl_s)}, errors.InUseError)
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
         """Renew a lease. In addition to the usual errors, raises `RefusedError` if the store's data has been
@@ -514,8 +519,14 @@ class EtcdStore:
 
     async def snapshot(self, target: Path) -> int:
         """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
-        level = (await self.ensure_connected()).level
-        return await administration.export(self, self._cluster, target, level)
+        state = await self.read_state()
+        await asyncio.to_thread(administration.write_snapshot, target, self._cluster, state)
+        return state.revision
+
+    async def read_state(self) -> mvcc.State:
+        """Read all keys as of one revision, with their leases."""
+        scan = await self.scan(b"")
+        return await copies.read_state(self.gateway, scan, self.level, self.lease_records)
 
     async def check(self) -> port.CheckReport:
         """Check the store for damage by reading every key and every large value."""
@@ -531,11 +542,15 @@ class EtcdStore:
         )
 
     async def replace_content(
-        self, items: Iterable[port.KeyValue], level: int = commands.RELEASED, above: int = 0
+        self,
+        items: Iterable[port.KeyValue],
+        level: int = commands.RELEASED,
+        above: int = 0,
+        ttls: Mapping[int, float] | None = None,
     ) -> str:
         """Atomically replace the store's content with `items`. The items are written under a new root prefix, which
         then becomes the store's current root. The store's revisions continue above the revision `above`, and all
-        revisions up to it count as compacted.
+        revisions up to it count as compacted. `ttls` has the TTL of each item's lease.
 
         Return the previous root, or an empty string if there was none. The keys under the previous root are kept,
         but further writes to them are rejected. Raises `ConflictError` if another process replaces the store at the
@@ -547,7 +562,7 @@ class EtcdStore:
         guard = keys.Guard(keys.format_version_for_level(level), self._cluster, root, above)
         new_guard = administration.GuardRecord(guard, 0 if before is None else before.revision)
         self._opened = administration.StoreHandle.from_guard(self.gateway, prefix, new_guard)
-        await administration.copy_items(self, items)
+        await copies.write_items(self, prefix, items, ttls or {}, self.lease_records)
         await administration.activate_root(self.gateway, self._opened.ours, self._cluster, level)
         self._opened = None
         return "" if before is None else before.guard.root
