@@ -55,12 +55,15 @@ class Keys:
 
     def changes(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield every key with its value, and then every change. A deleted key has the value None."""
-        revision = 0
+        revision, existing = 0, set[bytes]()
         while True:
             try:
                 if not revision:
                     revision, items = self.all(prefix)
-                    yield from map(self._pair, items)
+                    current = dict(map(self._pair, items))
+                    yield from ((key, None) for key in sorted(existing - current.keys()))  # deleted during a gap
+                    yield from current.items()
+                    existing = set(current)
                 query = {"key": to_base64(prefix), "prefix": "true", "revision": str(revision + 1)}
                 update = self.get("watch", **query, wait="25s")
             except urllib.error.HTTPError as refused:
@@ -71,6 +74,7 @@ class Keys:
             else:
                 for change in update["events"]:
                     key, value = self._pair(change["item"])
+                    (existing.add if change["type"] == "put" else existing.discard)(key)
                     yield key, value if change["type"] == "put" else None
                 revision = 0 if update["reset"] else update["revision"]
                 continue

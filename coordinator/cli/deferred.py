@@ -23,7 +23,9 @@ _BY_PACKAGE = {
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
     "coordinator.": ("program", "role"),
     "coordinator.cli.": ("line_breaks", "polling", "rollout_wait"),
-    "coordinator.cli.commands.keys.": ("kv_lock", "kv_site_listing", "terminal_signals", "user_command", "watchdog"),
+    "coordinator.cli.commands.keys.": (
+        "kv_lock", "kv_site_listing", "kv_watch", "terminal_signals", "user_command", "watchdog",
+    ),
     "coordinator.cli.commands.keys.settings.": ("kv_schemas", "kv_site_writes", "site_text"),
     "coordinator.cli.output.": ("application_text",),
     "tiercast.api.": (

@@ -108,8 +108,8 @@ def pages(
     yield from cursor.take()
 
 
-def read_all_blocking(client: api_client.Client, wanted: dict[str, Any]) -> kv.Ranged:
-    return runtimes.run(read_all(_blocking_sender(client), wanted))
+def read_all_blocking(client: api_client.Client, wanted: dict[str, Any], revision: int = 0) -> kv.Ranged:
+    return runtimes.run(read_all(_blocking_sender(client), wanted, revision))
 
 
 async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.Ranged:

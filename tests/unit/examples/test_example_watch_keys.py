@@ -24,15 +24,20 @@ def test_the_example_reads_every_page_and_change_as_bytes() -> None:
 
     class Answered(example.Keys):  # type: ignore[misc, name-defined]
         def __init__(self) -> None:
-            pass
+            self.has_gap = False
 
         def get(self, path: str, **query: str) -> dict[str, Any]:
             assert base64.b64decode(query["key"]) == b"/kv/"
+            if path == "watch" and query["revision"] == "10":
+                self.has_gap = True
+                return {"revision": 20, "reset": True, "events": []}
+            if self.has_gap:
+                return {"revision": 20, "items": items[2:], "more": False}
             if path == "watch":
                 return {"revision": 9, "reset": False, "events": [{"type": "delete", "item": items[1]}]}
             after = base64.b64decode(query.get("after", ""))
             rest = [item for item, (key, _) in zip(items, PAIRS, strict=True) if key > after]
             return {"revision": 8, "items": rest[:1], "more": len(rest) > 1}
 
-    reported = list(itertools.islice(Answered().changes(b"/kv/"), 4))
-    assert reported == [*PAIRS, (b"/kv/b\xff", None)]
+    reported = list(itertools.islice(Answered().changes(b"/kv/"), 6))
+    assert reported == [*PAIRS, (b"/kv/b\xff", None), (b"/kv/a", None), PAIRS[2]]

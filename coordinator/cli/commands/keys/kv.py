@@ -14,7 +14,15 @@ import click
 import msgspec
 
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_listing, kv_outbox, kv_programs, kv_published, kv_requests, kv_site_listing
+from coordinator.cli.commands.keys import (
+    kv_listing,
+    kv_outbox,
+    kv_programs,
+    kv_published,
+    kv_requests,
+    kv_site_listing,
+    kv_watch,
+)
 from coordinator.cli.commands.keys.settings import kv_schemas, kv_site_writes, site_text
 from coordinator.cli.output import printing
 from coordinator.host import command_group, yes_option
@@ -409,7 +417,8 @@ def watch(  # noqa: PLR0913 one for each option
     """Print every change of a key, or run COMMAND for each change.
 
     The watch runs until you press Ctrl-C. A restart of the coordinator does not make the watch miss any change. To
-    keep a file up to date even though the watch itself may be restarted, give --initial.
+    keep a file up to date even though the watch itself may be restarted, give --initial. If the store no longer has
+    some changes, as after a restore, the watch reports a `delete` for each key that is gone and a `put` for all others.
 
     COMMAND runs for one change at a time. COMMAND receives the key's new value on standard input, or the whole
     change as JSON if you give `-o json`. The environment of COMMAND contains TIERCAST_EVENT (`put` or `delete`),
@@ -434,12 +443,7 @@ def watch(  # noqa: PLR0913 one for each option
         click.get_current_context().with_resource(console.streaming())
     events: Iterator[tuple[apitypes_kv.Event, object]]
     if socket is None:
-        reports = (
-            _current_and_later_changes(console, key, prefix=prefix, previous=previous)
-            if initial
-            else kv_requests.watch_changes(console, key, rev, prefix=prefix, previous=previous)
-        )
-        changes = _events(console, key, reports, prefix=prefix, reread=initial or bool(program))
+        changes = kv_watch.Watch(console, key, prefix=prefix).events(rev, initial=initial, previous=previous)
         events = ((event, event) for event in changes)
     else:
         kv_published.reject_rev_with_local(rev)
@@ -457,46 +461,6 @@ def watch(  # noqa: PLR0913 one for each option
     except KeyboardInterrupt:
         pass
     return exits.Exit.INTERRUPTED
-
-
-def _current_and_later_changes(
-    console: session.Session, key: str, *, prefix: bool, previous: bool
-) -> Iterator[apitypes_kv.Watched]:
-    """Yield a `put` for each current key, and then every change after the revision at which the keys were read."""
-    query = {"key": key, "prefix": prefix}
-    current = kv_requests.retry(console, lambda: key_requests.read_all_blocking(console.client(), query))
-    puts = tuple(apitypes_kv.Event(type="put", item=item) for item in current.items)
-    yield apitypes_kv.Watched(revision=current.revision, events=puts, overriding_sites=current.overriding_sites)
-    yield from kv_requests.watch_changes(console, key, current.revision + 1, prefix=prefix, previous=previous)
-
-
-def _events(
-    console: session.Session, key: str, reports: Iterator[apitypes_kv.Watched], *, prefix: bool, reread: bool
-) -> Iterator[apitypes_kv.Event]:
-    """Yield the changes of a key or prefix as the coordinator reports them. If some changes were missed because
-    they are no longer stored, and `reread` is set, yield the keys' current values in their place.
-    """
-    has_named_base = False
-    for report in reports:
-        if report.overriding_sites and not has_named_base:
-            has_named_base = True
-            console.message(site_text.describe_use(report.overriding_sites, key))
-        yield from report.events
-        if report.reset:
-            console.message(f"changes before revision {report.revision} are no longer stored; read the keys again")
-            if reread:
-                yield from _current(console, key, report.revision, prefix=prefix)
-
-
-def _current(console: session.Session, key: str, revision: int, *, prefix: bool) -> tuple[apitypes_kv.Event, ...]:
-    """Return the current values of the watched keys as `put` events, for a watch that has missed changes. If the
-    watch is for a single key that no longer exists, return a `delete` event.
-    """
-    items = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix}).items
-    if not items and not prefix:
-        deleted = apitypes_kv.Item(key=key, mod_revision=revision)
-        return (apitypes_kv.Event(type="delete", item=deleted),)
-    return tuple(apitypes_kv.Event(type="put", item=item) for item in items)
 
 
 def _format_event(event: apitypes_kv.Event) -> str:

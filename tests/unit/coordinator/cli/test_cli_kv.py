@@ -133,11 +133,12 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(cli: t
         kv.Watched(revision=44, events=(gone,)),
         KeyboardInterrupt(),
     ]
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=41, items=())
     done = cli.run("kv", "watch", "app/", "--prefix")
     assert done.exit == 130
     assert done.out == "42  put     /kv/app/leader  n1\n44  delete  /kv/app/leader\n"
     revisions = [one.revision for verb, one in cli.system.requests if verb == Verb.KV_WATCH]
-    assert revisions == [0, 43, 43, 43, 45]
+    assert revisions == [42, 43, 43, 43, 45]
 
 
 @pytest.mark.parametrize("option", ["--previous", "--prev-kv"])

@@ -84,8 +84,39 @@ def test_a_command_gets_the_keys_as_they_are_where_changes_are_not_kept(cli: ter
     cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=91, items=())
     code = "import os; raise SystemExit(7 if os.environ['TIERCAST_EVENT'] == 'delete' else 1)"
     assert cli.run("kv", "watch", "a", "--rev", "5", *script(code)).exit == 7
+
+
+def listing(revision: int, *names: str) -> kv.Ranged:
+    return kv.Ranged(revision=revision, items=tuple(Item(key=f"/kv/{one}", value="1", mod_revision=3) for one in names))
+
+
+@pytest.mark.parametrize("start", [(), ("--initial",), ("--rev", "41")])
+def test_a_watch_of_a_prefix_reports_the_keys_that_were_deleted_during_a_gap(cli, start):
+    binary = Item(key=coded(b"/kv/\xfe"), encoding="base64", mod_revision=41)
+    events = (kv.Event(type="put", item=binary), kv.Event(type="delete", item=Item(key="/kv/cy", mod_revision=41)))
+    cli.system.answers[Verb.KV_GET] = [listing(40, "ann", "bob", "cy"), listing(95, "ann", "eve"), listing(99, "ann")]
+    gaps = [kv.Watched(revision=revision, reset=True) for revision in (90, 98)]
+    cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=41, events=events), *gaps, KeyboardInterrupt()]
+    done = cli.run("kv", "watch", "--prefix", *start)
+    assert [" ".join(line.split()[:3]) for line in done.out.splitlines()[-8:]] == [
+        *("41 put /kv/\\xfe", "41 delete /kv/cy"),
+        *("95 delete /kv/bob", "95 delete /kv/\\xfe", "3 put /kv/ann", "3 put /kv/eve"),
+        *("99 delete /kv/eve", "3 put /kv/ann"),
+    ]
+    assert [one.revision for verb, one in cli.system.requests if verb == Verb.KV_WATCH] == [41, 42, 96, 100]
+
+
+def test_a_plain_watch_of_one_key_prints_its_state_after_each_gap(cli):
+    cli.system.answers[Verb.KV_GET] = [listing(90, "a"), listing(91), listing(92)]
+    cli.system.answers[Verb.KV_WATCH] = [*[kv.Watched(revision=90, reset=True)] * 3, KeyboardInterrupt()]
+    assert cli.run("kv", "watch", "a").out == "3  put     /kv/a  1\n91  delete  /kv/a\n"
+
+
+def test_a_watch_fails_if_it_cannot_know_which_keys_were_deleted(cli):
+    cli.system.answers[Verb.KV_GET] = [base.Problem("conflict", "revision 4 is compacted"), listing(90, "ann")]
     cli.system.answers[Verb.KV_WATCH] = [kv.Watched(revision=90, reset=True), KeyboardInterrupt()]
-    assert cli.run("kv", "watch", "a", "--prefix", "--rev", "5", *script(code)).exit == 130
+    done = cli.run("kv", "watch", "--prefix", "--rev", "5")
+    assert (done.exit, done.out, "--initial" in done.stderr) == (4, "3  put     /kv/ann  1\n", True)
 
 
 # --- lock -------------------------------------------------------------------------------------------------------------
