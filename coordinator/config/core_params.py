@@ -120,7 +120,7 @@ class IcParams(role.Params, frozen=True):
                 "`false`, the token can read all published keys of the site."
             )
         ),
-    ] = False
+    ] = True
 
 
 def keeps_port(old: role.Params, new: role.Params) -> bool:

@@ -1,5 +1,5 @@
-"""Warns about roles that lose access to published keys, about keys that lose their history or their schema, about
-site relays that ignore the scopes of tokens, and about etcd ports without TLS. The module is pure.
+"""Warns about roles that lose access to published keys, about keys that lose their history or their schema, and about
+etcd ports without TLS. The module is pure.
 """
 
 import functools
@@ -26,11 +26,6 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
             "taking entries from it"
         )
     yield from _lost_safeguards(old.document, new.document)
-    if relays := list(_relays_without_scopes(new)):
-        yield (
-            f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
-            "set `etcd_scopes: true` to enforce the tokens' scopes, or `etcd_scopes: false` to hide this warning"
-        )
     coordinators = new.by_type.get(core_params.MIC, ())
     if exposed := [one.name for one in coordinators if one.params.get("etcd_plain_port") and not _is_loopback(one)]:
         yield (
@@ -80,10 +75,3 @@ def _unpublished_prefixes(old: expansion.Expanded, new: expansion.Expanded) -> I
             had, has = (published_keys.intersection(wanted, sites(placed.site)) for sites in (before, after))
             if not all(part.startswith(has) for part in had):
                 yield f"{placed.name} ({prefix})"
-
-
-def _relays_without_scopes(new: expansion.Expanded) -> Iterator[str]:
-    for relay in new.by_type.get(core_params.IC, ()):
-        has_tokens = relay.params.get("etcd_port") and relay.params.get("etcd_tokens")
-        if has_tokens and "etcd_scopes" not in relay.params:
-            yield relay.name

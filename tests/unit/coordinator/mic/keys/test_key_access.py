@@ -155,10 +155,9 @@ def test_the_plan_warns_if_a_role_loses_published_keys(keys, published, count):
     assert ["b001-shop1" in message for message in found] == [True] * count
 
 
-def test_the_plan_recommends_etcd_scopes_until_the_parameter_is_set():
-    listed = relay(etcd_tokens=["0123456789ab"])
-    assert ["etcd_scopes: true" in message for message in warnings((), (listed,))] == [True]
-    assert warnings((), (listed, relay(etcd_scopes=False))) == warnings((), (relay(),)) == []
+def test_a_relay_enforces_scopes_unless_its_document_opts_out():
+    params = msgspec.convert({"etcd_port": 2479, "etcd_tokens": ["flags"]}, core_params.IcParams)
+    assert grants.readable_prefixes(params, GRANTS, 99, certificate="flags", login=None) == (FLAGS,)
 
 
 @pytest.mark.anyio

@@ -27,7 +27,7 @@ def with_params(**params_by_role):
         ("mic1", {"etcd_certificates": False}, "hot"),
         ("mic1", {"port": 7411, "etcd_port": 2379}, "restart"),
         ("ica", {"etcd_port": 2479}, "hot"),
-        ("ica", {"etcd_scopes": True}, "hot"),
+        ("ica", {"etcd_scopes": False}, "hot"),
     ],
 )
 def test_only_a_change_of_the_main_port_restarts_the_role(name, params, expected):
