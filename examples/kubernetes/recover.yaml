@@ -8,7 +8,6 @@
 #   kubectl delete pod tiercast-recover
 #   kubectl scale statefulset tiercast --replicas 3
 #
-# The log's advice about restarts and `--listen` matters only if further servers run your programs.
 # Then log in and add the other members, as the manual's page "Run a cluster in containers" describes.
 apiVersion: v1
 kind: Pod

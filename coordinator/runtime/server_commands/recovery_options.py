@@ -41,8 +41,7 @@ def listen_option(default: str | None) -> Callable[[_Command], _Command]:
         show_default=default is not None,
         metavar="DURATION",
         callback=lambda _context, _option, text: None if text is None else durations.parse_seconds(text),
-        help="First let the sites connect and report their revisions, for at most this long. A site that connects "
-        "later keeps a newer revision.",
+        help="First let the sites connect and report their revisions, for at most this long.",
     )
 
 

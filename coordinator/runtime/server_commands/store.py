@@ -300,8 +300,8 @@ def recover(  # noqa: PLR0913 one parameter per option
     writes the configuration and the history to a different storage backend. This starts a new generation of the
     configuration.
 
-    If sites are behind NAT, use --listen. Without that option, a site that cannot be queried is taken back to the
-    recovered revision even if it runs a newer one.
+    A site that cannot be queried keeps a newer revision until you run `tiercast recovery adopt` or `tiercast recovery
+    overwrite`. To include the sites behind NAT in the search, use --listen.
     """
     import sys  # noqa: PLC0415 as above
 

@@ -153,16 +153,14 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def recovered_serials(self) -> tuple[names.Serial, ...]:
-        """Return the value for `Target.recovered`. A recovery that has listened protects the revisions that are
-        newer than all that it found. The protections of earlier recoveries stay.
+        """Return the value for `Target.recovered`. A recovery protects the revisions that are newer than all that
+        it found. The protections of earlier recoveries stay.
         """
         targets = [one.content.target.content for one in self.sources if one.content.target and one.body]
         inherited = objects.extend_recovered_serials((), *(serial for target in targets for serial in target.recovered))
         chosen = self.best.content.numbers.target
         known = [chosen] if objects.is_unrecovered(chosen, inherited) else []
-        if self.address:
-            known.append(max(target.serial for target in targets))
-        return objects.extend_recovered_serials(inherited, *known)
+        return objects.extend_recovered_serials(inherited, *known, max(target.serial for target in targets))
 
     @property
     def version(self) -> names.Version:

@@ -125,15 +125,10 @@ def _restart_lines(result: recovery.SearchResult, expanded: expansion.Expanded) 
             f"restart   roles may still restart as scheduled on {wording.listing(waiting)}: a server that was "
             "queried reports which changes it has received, but not whether it has started them"
         )
-    if unknown and result.address:
+    if unknown:
         yield (
             f"unknown   {wording.listing(unknown)}: a server with an older revision is updated when it connects. A "
             "server with a newer revision than all that were found keeps it until you decide"
-        )
-    elif unknown:
-        yield (
-            f"restart   programs may restart on {wording.listing(unknown)}: a server that runs a newer revision goes "
-            f"back to the releases and secrets of revision {revision}. To avoid that, recover with --listen"
         )
     if not (changed or waiting or unknown):
         yield f"restart   revision {revision} itself restarts nothing: every other server has reported what it runs"
@@ -189,6 +184,10 @@ def _data_loss_lines(result: recovery.SearchResult) -> Iterator[str]:
         yield (
             f"keys      keys and settings go back to their state in {result.origin}: any later write is lost, and "
             "programs whose settings change may restart"
+        )
+        yield (
+            f"access    users and tokens go back to their state in {result.origin}: those that were removed or revoked "
+            "later are valid again"
         )
         first = max(recovery.history_revisions(result.state), default=0) + 1
         last = result.best.version.revision - (0 if result.has_new_address else 1)

@@ -210,6 +210,14 @@ def test_the_summary_says_that_keys_go_back_and_names_their_origin(origin):
     assert f"{origin} has 1," in text
     assert f"keys and settings go back to their state in {origin}" in text
     assert "programs whose settings change may restart" in text
+    assert "removed or revoked later are valid again" in text
+
+
+def test_a_recovery_that_has_not_listened_protects_a_site_with_a_newer_revision():
+    result = found(mic_world.World(), ())
+    newest = result.newest_target.serial
+    assert objects.is_unrecovered(names.Serial(newest.generation, newest.seq + 1), result.recovered_serials)
+    assert not objects.is_unrecovered(newest, result.recovered_serials)
 
 
 @pytest.mark.parametrize(
