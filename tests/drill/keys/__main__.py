@@ -25,7 +25,7 @@ def main():
     parser.add_argument("--seed", type=int, default=seeds.draw(), help="the default is a new seed")
     parser.add_argument("--short", action="store_true", help="pause between rounds, and omit procedures and commands")
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
-    parser.add_argument("--only-restores", action="store_true", help="only restore etcd, with which --etcd ends")
+    parser.add_argument("--only-restores", action="store_true", help="only play the restores with which a drill ends")
     parser.add_argument("--replicas", action="store_true", help="instead, change the settings of replicas with turns")
     parser.add_argument(
         "--program",
@@ -45,7 +45,7 @@ def main():
     systems.System.has_local_reports = systems.System.has_owned_folders and "0.10.0" not in version
     systems.System.keeps_etcd_streams = systems.System.is_current and "0.8.0" not in version
     print(f"seed {options.seed}", flush=True)
-    with systems.System({}, in_etcd=options.etcd or options.only_restores) as system:
+    with systems.System({}, in_etcd=options.etcd) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))
         drill = play.Drill(system, program.with_name("python"), options.seed, is_short=options.short)
         if options.replicas:
@@ -55,6 +55,8 @@ def main():
             drill.play(options.seconds)
         if system.etcd is not None and restores.is_supported(version) and not drill.violations:
             drill.violations += restores.play(system, options.seed)
+        if restores.is_supported(version) and not (drill.violations or options.replicas):
+            drill.violations += restores.play_with_expiring_keys(system)
         print(", ".join(f"{name}: {count}" for name, count in drill.counts.items()), *drill.violations, sep="\n")
         if drill.violations:
             print(f"the logs are in {_keep_logs(system.world.root)}")

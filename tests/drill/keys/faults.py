@@ -185,7 +185,9 @@ def restore_copy(system, rng):
         return  # a release before 0.9.0
     (world.root / "passphrase").write_text("words for the archive\n", encoding="utf-8")
     archive, directory = (f"{value}.tcb", "--passphrase-file", "passphrase"), ("--dir", str(world.directory("copy")))
-    system.wait(lambda: not world.run("kv", "put", "work/backup", value).code, "a write before the backup")
+    system.wait(
+        lambda: not world.run("kv", "put", "work/backup", value, "--ttl", "1d").code, "a write before the backup"
+    )
     system.wait(lambda: not world.run("backup", "create", "-o", *archive).code, "a backup")
     restore = ("server", "restore", *archive, "--address", address, "--listen", "1s", "--yes", *directory)
     if (ran := world.run(*restore)).code != REFUSED:

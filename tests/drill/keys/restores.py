@@ -1,4 +1,4 @@
-"""The last part of the drill on etcd: etcd is restored from a snapshot, and the operator recovers the store.
+"""The last part of the drill: etcd is restored from a snapshot, and the operator recovers either kind of store.
 
 A restore loses acknowledged writes, so this part follows the checks of the other workloads and has its own client.
 """
@@ -18,6 +18,7 @@ from tiercast.connection import contexts
 PREFIX = "restored/"
 COMMAND = "tiercast store recover"
 OFFLINE = "n2"
+TTL_S = 86400
 REFUSED_COMMANDS = (("kv", "get", f"{PREFIX}key"), ("kv", "put", f"{PREFIX}key", "refused"), ("kv", "usage"))
 
 
@@ -90,7 +91,7 @@ def _watching(client):
 
 def _lose_writes(system, client, snapshot):
     """Write beyond a snapshot, and return the last fencing token."""
-    client.put(f"{PREFIX}key", "kept")
+    client.put(f"{PREFIX}key", "kept", ttl=TTL_S)
     system.etcd.save_snapshot(snapshot)
     in_snapshot = max(system.wait(lambda: _counts(system), "the coordinators have saved a count")) + 2
 
@@ -120,13 +121,13 @@ def _check_refusal(system):
     return served + ([] if system.world.run("status", "--exit-code").code else ["`status --exit-code` succeeds"])
 
 
-def _recover(system, server):
+def _recover(system, server, *options):
     """The other coordinators keep running."""
     _stop(system, server)
     directory, inside = str(system.world.directory(server)), system.world.inside
     inside[""] = inside[server]
     try:
-        system.run("store", "recover", "--yes", "--dir", directory)
+        system.run("store", "recover", *options, "--yes", "--dir", directory)
     finally:
         inside[""] = inside[outage_system.OPERATOR]
     system.world.start(server)
@@ -150,8 +151,8 @@ def _play_one(system, rng, client, action):
     system.wait(system.is_whole, "all servers are ready, including the one with old evidence")
     if (after := _take_token(client)) <= before:
         violations.append(f"the fencing token went from {before} to {after}")
-    if (value := client.get(f"{PREFIX}key").text) != "kept":
-        violations.append(f"the recovered store has the value {value!r}")
+    if (item := client.get(f"{PREFIX}key")) is None or item.text != "kept":
+        violations.append(f"the recovered store has {item}")
     system.wait(lambda: not _reports_loss(system), "the problem ends")
     return violations
 
@@ -167,4 +168,36 @@ def play(system, seed):
                 violations += [f"`{name}`: {one}" for one in _play_one(system, rng, client, RESTORES[name])]
         except conditions.NotReachedError as error:
             return [*violations, f"`{name}`: {error}"]
+    return violations
+
+
+def play_with_expiring_keys(system):
+    """Recover the store from a snapshot whose keys have a TTL or a lease, and return the violations. Only one
+    coordinator runs afterwards.
+    """
+    (server, *others), snapshot = outage_system.MICS, str(system.world.root / "expiring.snapshot")
+    folder, violations = f"{PREFIX}expiring/", []
+
+    def listing():
+        return system.wait(
+            lambda: system.world.run("kv", "get", folder, "--prefix", "-o", "name").out, "the keys"
+        ).split()
+
+    print("         restore keys that have a TTL", flush=True)
+    lease = system.run("kv", "lease", "grant", "1d").out.strip()
+    system.run("kv", "put", f"{folder}leased", "1", "--lease", lease)
+    system.run("kv", "put", f"{folder}long", "1", "--ttl", "1d")
+    system.run("kv", "put", f"{folder}plain", "1")
+    before = listing()
+    system.run("store", "snapshot", "-o", snapshot, "--dir", str(system.world.directory(server)))
+    system.run("kv", "del", f"{folder}long")
+    _stop(system, *others)
+    _recover(system, server, "--snapshot", snapshot)
+    if (after := listing()) != before:
+        return [f"a restore has turned the keys {before} into {after}"]
+    system.run("kv", "lease", "revoke", lease)
+    if (after := listing()) != before[1:]:
+        violations.append(f"the revocation of a restored lease has left the keys {after}")
+    if not json.loads(system.run("kv", "get", f"{folder}long", "-o", "json").out)["items"][0]["lease"]:
+        violations.append("a restored key has lost its TTL")
     return violations
