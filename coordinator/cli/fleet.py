@@ -314,13 +314,13 @@ class SkippedRoles:
 
     def finish(self, console: session.Session, total: int) -> exits.Exit:
         """Print the roles that were skipped, and return the exit code: 0 if no role was skipped, 8 if all `total`
-        roles were skipped or a compatibility mode is on, and 7 otherwise.
+        roles were skipped, and 7 otherwise.
         """
         self.report(console)
         skipped = sum(map(len, self._roles.values()))
         if not skipped:
             return exits.Exit.OK
-        return exits.Exit.ABSENT if skipped < total and not console.mode else exits.Exit.NO_COORDINATOR
+        return exits.Exit.ABSENT if skipped < total else exits.Exit.NO_COORDINATOR
 
 
 def _offline_state(server: base.ServerView) -> str:

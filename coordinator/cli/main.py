@@ -18,7 +18,7 @@ import click
 import msgspec
 
 from coordinator.cli import exits, session, short_help, streams
-from coordinator.host import compatibility, own_packages
+from coordinator.host import own_packages
 from tiercast import errors
 from tiercast.common import redaction, settings
 from tiercast.connection import api_client
@@ -140,7 +140,6 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "store": CommandHelpEntry("server", "", "Check, back up and recover the coordinator's store"),
     "upgrade": CommandHelpEntry("server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"),
     "notify": CommandHelpEntry("server", f"{_COMMANDS}.notify:notify", "Test the receivers of notifications"),
-    "compat": CommandHelpEntry("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "check-downgrade": CommandHelpEntry(
         "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"
     ),
@@ -349,13 +348,11 @@ def run(arguments: Sequence[str], console: session.Session) -> int:
     """Run one command and return its exit code."""
     try:
         console.arguments = arguments
-        console.requested_mode = compatibility.requested_mode(console.environment)
-        console.mode = compatibility.oldest(console.requested_mode)
         with _keeping_owner(arguments, console):
             returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except Exception as error:  # noqa: BLE001 every failure must end with a message and an exit code
         return _report_failure(console, error, arguments)
-    return _exit_code(returned, console)
+    return int(returned) if isinstance(returned, int) else exits.Exit.OK
 
 
 def _keeping_owner(arguments: Sequence[str], console: session.Session) -> contextlib.AbstractContextManager[None]:
@@ -403,12 +400,6 @@ def _report_failure(console: session.Session, error: Exception, arguments: Seque
             return _report_os_error(console, first)  # from a server's tasks, for example after a disk failure
         case _:
             return _report_bug(console, error)
-
-
-def _exit_code(returned: object, console: session.Session) -> int:
-    if returned == exits.Exit.SUPERSEDED and console.compatible:
-        return exits.Exit.CONFLICT
-    return int(returned) if isinstance(returned, int) else exits.Exit.OK
 
 
 def _first_leaf_exception(several: BaseExceptionGroup[Exception]) -> Exception:

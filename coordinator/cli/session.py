@@ -22,7 +22,6 @@ import msgspec
 
 from coordinator import effects, role
 from coordinator.cli import line_breaks
-from coordinator.host import compatibility
 from tiercast import errors
 from tiercast.common import clock as clocks
 from tiercast.common import durations, redaction, settings
@@ -76,10 +75,6 @@ class Session:
         self.context = ""
         self.arguments: Sequence[str] = ()
         """The command line, from which a hint can build a variant of the command."""
-        self.requested_mode = compatibility.OFF
-        """The mode that `TIERCAST_COMPAT` turns on."""
-        self.mode = compatibility.OFF
-        """The compatibility mode, which the environment or a response turns on."""
         self.announced = ""
         """The addresses of the web roles, as the last response has announced them."""
         self._out = out
@@ -300,11 +295,6 @@ class Session:
             if reason and self.terminal:
                 self.message(f"note: the addresses of the web roles were not saved in the context: {reason}")
 
-    @property
-    def compatible(self) -> bool:
-        """Whether to behave like release 0.1.0."""
-        return self.mode == compatibility.MODE
-
     def system(self) -> contexts.Context:
         """Return the address, CA and token to use. Options take precedence over environment variables, and
         variables take precedence over the context. Once a command has connected, `context use` no longer affects it.
@@ -328,10 +318,7 @@ class _NotifyingClient:
         return self._client.place
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        if mode := self._session.requested_mode or self._session.mode:
-            ask = msgspec.structs.replace(ask, headers={**ask.headers, compatibility.HEADER: mode})
         answer = self._client.call(ask)
-        self._session.mode = compatibility.oldest(self._session.mode, answer.mode)
         if answer.unsaved_reason and self._session.terminal and not self._session.announced:
             self._session.message(f"note: the addresses of the web roles were not saved: {answer.unsaved_reason}")
         self._session.announced = answer.announced or self._session.announced

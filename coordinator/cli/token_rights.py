@@ -14,7 +14,7 @@ _WHOAMI = f"{api_client.ADMIN}/whoami"
 _ROLES = ("viewer", "operator", "administrator")
 _STEERING = "rollout (?:pause|resume|retry|abort)"
 _REQUIREMENTS = (
-    (f"{_STEERING}|rollout skip|(?:rollout )?confirm|apply|rollback|thaw|compat o(?:n|ff)", "administrator", "cfg"),
+    (f"{_STEERING}|rollout skip|(?:rollout )?confirm|apply|rollback|thaw", "administrator", "cfg"),
     ("recovery (?:adopt|overwrite)|upgrade (?:refresh|rollback)|notify test", "administrator", "cfg"),
     ("server (?:expel|enroll)", "administrator", "servers"),
     ("token (?:create|revoke)", "administrator", "join"),

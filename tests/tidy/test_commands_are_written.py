@@ -32,7 +32,6 @@ option where it first occurs."""
 GROUP_OPTIONS = {"server": "--dir", "store": "--dir"}
 """The common option that nearly every command of a group accepts. Only the group's entry lists it."""
 RULES = {
-    "compat": "../old-releases.md#compatibility-mode",
     "exec": "fleet.md#commands-copies-and-forwarded-ports",
     "kv lock": "kv.md#locks",
     "kv render": "render.md",

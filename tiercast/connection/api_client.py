@@ -84,8 +84,6 @@ class Answer(msgspec.Struct, frozen=True):
     """The URL of the server that responded."""
     moved: str = ""
     """The server's current address, if the request was sent to a former one."""
-    mode: str = ""
-    """The compatibility mode of the server that responded."""
     announced: str = ""
     """The addresses of the web roles, separated by commas, if the server has announced them."""
     unsaved_reason: str = ""

@@ -25,7 +25,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import clock as clocks
-from tiercast.common import compatibility_modes, limits, wording
+from tiercast.common import limits, wording
 from tiercast.connection import (
     api_client,
     client_token,
@@ -202,12 +202,10 @@ class HttpsClient:
         answer = api_client.answered(response.status, bytes(response.body), as_of)
         self.addresses.learn(headers.get(api_client.SERVERS.lower(), ""))
         moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
-        mode = compatibility_modes.oldest(headers.get(compatibility_modes.HEADER.lower(), ""))
         return msgspec.structs.replace(
             answer,
             place=connection.url,
             moved=moved,
-            mode=mode,
             announced=self.addresses.announced,
             unsaved_reason=self.addresses.unsaved_reason,
         )

@@ -60,8 +60,6 @@ class RequestMetadata(msgspec.Struct, frozen=True):
     request_id: str
     trace: str = ""
     """The `traceparent` header of a request that makes a change."""
-    mode: str = ""
-    """The compatibility mode that the caller asks for."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -220,7 +218,7 @@ class Forwarder:
         self, verb: base.Verb, metadata: RequestMetadata, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)
-        call = base.Call(metadata.token, metadata.source, metadata.request_id, body, metadata.trace, metadata.mode)
+        call = base.Call(metadata.token, metadata.source, metadata.request_id, body, metadata.trace)
         try:
             with anyio.fail_after(UPSTREAM_S):
                 code, data = await self._upstream.ask(verb, msgspec.msgpack.encode(call))

@@ -30,7 +30,7 @@ from coordinator.api.http import (
 from coordinator.api.requests import bodies, build, parameters, selectors
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
-from coordinator.host import compatibility, descriptors, metrics
+from coordinator.host import descriptors, metrics
 from coordinator.support import connection_errors, metric_catalogue, trace_context
 from tiercast import errors
 from tiercast.api import base, routes, sso, views
@@ -238,8 +238,7 @@ class _Handlers:
         """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
-        mode = compatibility.parse_mode(request.headers.get(compatibility.HEADER, ""))
-        metadata = forwarding.RequestMetadata(session.token(request), request.remote or "", request[_ID], trace, mode)
+        metadata = forwarding.RequestMetadata(session.token(request), request.remote or "", request[_ID], trace)
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)

@@ -62,7 +62,7 @@ def restart(roles: Sequence[str], selector: selection.Selector, at_once: int, ti
         if len(named) == len(words) and selector == selection.Selector() and not dry_run:
             return named, named
         matched = _without_unnamed_jobs(fleet.select_roles(client, words, selector), words)
-        return matched, list(matched) if console.mode else offline.filter_reachable(client, matched, selector)
+        return matched, offline.filter_reachable(client, matched, selector)
 
     selected, reachable = fleet.select_with_short_names(client, roles, selector, select)
     if dry_run:
@@ -159,8 +159,6 @@ class RollingRestart:
                     batch.append(target)
                 else:
                     self._offline.add(target)
-                    if self._console.mode:
-                        return batch, exits.Exit.NO_COORDINATOR
             except errors.TiercastError as error:
                 code = exits.of_code(api_client.code_of(error))
                 hint = "" if code is exits.Exit.TIMED_OUT else error.hint

@@ -100,7 +100,7 @@ def status(  # noqa: PLR0913 one argument for each option
         print_versions(console, client, application, form, site)
     if exit_code and (answer.as_of or view.coordinator == "needs recovery"):
         return exits.Exit.NO_COORDINATOR
-    return _system_exit_code(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
+    return _system_exit_code(view) if exit_code else exits.Exit.OK
 
 
 def _fetch_status(console: session.Session, client: api_client.Client, ask: api_client.Ask) -> api_client.Answer:
@@ -127,10 +127,10 @@ def print_versions(
         console.say_coloured(application_text.table(console, shown, wide=form == "wide"))
 
 
-def _system_exit_code(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
+def _system_exit_code(view: base.StatusView) -> exits.Exit:
     """Return the exit code of `status --exit-code`, which reflects the worst state among all servers.
 
-    The servers that have received the revision of a staged rollout are included. With `steps_count`, an unfinished
+    The servers that have received the revision of a staged rollout are included. An unfinished
     staged rollout or migration counts as in progress, even while it is paused.
     """
     codes = {_rollout_exit_code(view.rollout)}
@@ -140,9 +140,8 @@ def _system_exit_code(view: base.StatusView, *, steps_count: bool) -> exits.Exit
         codes |= {exits.of_server_state(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
         codes.add(exits.of_server_state(view.next_revision.sync))
-    if steps_count and view.next_revision is not None:
         codes.add(exits.of_staged_state(view.next_revision.state))
-    if steps_count and (view.staged or view.migration):
+    if view.staged or view.migration:
         codes.add(exits.Exit.TIMED_OUT)
     return exits.worst(codes)
 

@@ -194,7 +194,7 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     yield from machine_text.low_disks(view)
     yield from problem_text.notes(view)
     yield from hold_lines(view.holds)
-    yield from _compatibility_notes(view)
+    yield from _old_worker_notes(view)
     yield from _standby_group_lines(view, every=every)
     yield from _dependent_groups(view)
     if view.left_out:
@@ -297,16 +297,7 @@ def _dependent_groups(view: base.StatusView) -> Iterator[str]:
         yield f"groups that stop without the coordinator: {wording.listing(groups, separator='; ')}"
 
 
-_LEAVING_0_5 = "after resolving the warnings of `tiercast plan`, run `tiercast compat off`"
-_LEAVING = {
-    "0.1": "to see what turning it off would change, run `tiercast compat off --dry-run`",
-    "0.5": _LEAVING_0_5,
-    "0.6": _LEAVING_0_5,
-}
-_LEAVING_0_2 = "after adapting your scripts (see docs/old-releases.md), run `tiercast compat off`"
-
-
-def _compatibility_notes(view: base.StatusView) -> Iterator[str]:
+def _old_worker_notes(view: base.StatusView) -> Iterator[str]:
     if view.old_workers:
         servers = wording.count(view.old_workers_count, "server")
         named = wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
@@ -314,8 +305,6 @@ def _compatibility_notes(view: base.StatusView) -> Iterator[str]:
             f"worker processes of an older version run on {named}; `tiercast upgrade refresh` restarts "
             "them with their programs"
         )
-    for mode in view.compatibility_modes or filter(None, [view.compatibility]):
-        yield f"compatibility mode {mode} is on; {_LEAVING.get(mode, _LEAVING_0_2)}"
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:

@@ -18,7 +18,7 @@ from coordinator import role
 from coordinator.api.http import answer_cache, server
 from coordinator.config import admin_access, core_params
 from coordinator.hop import former_addresses, mic_client
-from coordinator.host import compatibility, logs, metrics, ticks
+from coordinator.host import logs, metrics, ticks
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
@@ -118,7 +118,6 @@ class WsRole:
             servers=lambda: self._announced,
         )
         app.on_response_prepare.append(self._add_moved_header)
-        app.on_response_prepare.append(self._add_compatibility_header)
         self._reload_own_certificate()
         self._tls = tls.https_context(pair.certificate, pair.key)
         self._ends.labels("cluster").set(pair.validity[1])
@@ -133,10 +132,6 @@ class WsRole:
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._runner is not None
         return await server.add_listener(self._runner, address, self._params.port, self._tls)
-
-    async def _add_compatibility_header(self, _request: web.Request, response: web.StreamResponse) -> None:
-        if mode := compatibility.server_mode(self._context.server_directory):
-            response.headers[compatibility.HEADER] = mode
 
     async def _add_moved_header(self, request: web.Request, response: web.StreamResponse) -> None:
         """If a request arrived on one of the role's previous addresses, add a response header that gives the role's

@@ -218,7 +218,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         if application
         else f"tiercast diff {active.version.revision} {before} --full"
     )
-    if choice.allow_removals is None and not console.mode:  # a revision that already ran has no forgotten file
+    if choice.allow_removals is None:  # a revision that already ran has no forgotten file
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed = None
     if not choice.yes and not choice.dry_run:

@@ -281,7 +281,7 @@ class ChangeSubmitter:
         Report the state of that revision, and return the exit code.
         """
         line = f"unchanged: {_release_name(applied)} already has this document"
-        waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
+        waits = self._choice.level is not rollout_wait.Level.NONE
         if self._choice.dry_run or not waits or not applied.rollout:
             return self._report_without_waiting(answer, line)
         return self._wait_for_rollout(answer, applied, f"{line}; ")

@@ -6,20 +6,11 @@ from coordinator import role
 from coordinator.cli import session
 from coordinator.config import reading
 from coordinator.config.compiler import running
-from coordinator.host import compatibility
 from tiercast import errors
 from tiercast.api import base
 from tiercast.connection import api_client
 
 ASSUMED = "note: this result uses the defaults of a new system"
-
-
-def compile_target_system(console: session.Session, body: bytes = b"") -> running.RunningSystem:
-    """Return the system for which a document is compiled without a coordinator."""
-    mode = console.requested_mode
-    return running.RunningSystem(
-        body, is_mode_0_3=mode == compatibility.MODE_0_3, is_mode_0_5=mode == compatibility.MODE_0_5
-    )
 
 
 def compile_traced(
@@ -28,7 +19,7 @@ def compile_traced(
     """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
     the result has the defaults of a new system, and a note says so.
     """
-    result = reading.read_traced(files, catalogue, compile_target_system(console))
+    result = reading.read_traced(files, catalogue, running.NONE)
     if not result.reading.uses_defaults:
         return result
     try:
@@ -38,7 +29,5 @@ def compile_traced(
             raise
         console.message(f"{ASSUMED} ({error.message})")
         return result
-    system = running.RunningSystem(
-        basis.document.encode(), frozenset(basis.absent), basis.is_mode_0_3, basis.is_mode_0_5
-    )
+    system = running.RunningSystem(basis.document.encode(), frozenset(basis.absent))
     return reading.read_traced(files, catalogue, system)

@@ -41,7 +41,7 @@ def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
     console = session.current()
     if application:
         return _validate_section(console, files, application, form)
-    result = reading.check(sources.read(files), console.catalogue(), defaults.compile_target_system(console))
+    result = reading.check(sources.read(files), console.catalogue())
     result = msgspec.structs.replace(result, findings=altered.judge(result.findings, result.document))
     name = "" if result.valid else _only_section(result)
     if name and _is_team_of(console, name):

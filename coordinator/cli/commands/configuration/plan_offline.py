@@ -13,6 +13,7 @@ from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import altered, applications, equivalence, expansion, identities, model, reading
 from coordinator.config.changes import excerpt, rendering, transition, zero_counts
+from coordinator.config.compiler import running
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as migration_rendering
 from coordinator.config.reading import application_sections, section_index
@@ -35,13 +36,13 @@ def show(
     is printed now. With `application`, only that section is taken from the second document.
     """
     catalogue, (base, source) = shown.catalogue(), documents
-    origin = reading.read(sources.read(tuple(base)), defaults.compile_target_system(shown))
+    origin = reading.read(sources.read(tuple(base)))
     old = _require_valid_document(origin)
     if origin.uses_defaults:
         shown.message(defaults.ASSUMED)
 
     def check(files: list[reading.Source]) -> reading.Reading:
-        return reading.check(files, catalogue, defaults.compile_target_system(shown, model.canonical(old)))
+        return reading.check(files, catalogue, running.RunningSystem(model.canonical(old)))
 
     target = (
         _check_with_section(origin, source, application, check) if application else check(sources.read(tuple(source)))

@@ -42,14 +42,9 @@ class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):
     def removal_limit(self) -> int:
         """Return the limit on removals, for the request's field `allow_removals`.
 
-        If the user gave no number, the limit forbids removing a whole site. In compatibility mode 0.1, there is no
-        such default limit.
+        If the user gave no number, the limit forbids removing a whole site.
         """
-        if self.allow_removals is not None:
-            return self.allow_removals
-        if session.current().compatible:
-            return removal_guard.UNGUARDED
-        return removal_guard.NO_SITE
+        return removal_guard.NO_SITE if self.allow_removals is None else self.allow_removals
 
 
 def require_terminal_or_yes(console: session.Session, choice: ChangeOptions) -> None:

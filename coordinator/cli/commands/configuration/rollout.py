@@ -5,15 +5,14 @@ import urllib.parse
 
 import click
 
-from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait, token_rights
+from coordinator.cli import completion, exits, options, session, stages_wait, token_rights
 from coordinator.cli.commands import status
-from coordinator.cli.commands.configuration import confirm, migration, rollout_options
+from coordinator.cli.commands.configuration import confirm, rollout_options
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
 from coordinator.host import command_group, revision_number, yes_option
 from tiercast import errors
 from tiercast.api import forecast_text, traces
-from tiercast.api import migration as apitypes_migration
 from tiercast.api import stages as apitypes_stages
 from tiercast.common import wording
 from tiercast.connection import api_client
@@ -22,11 +21,6 @@ WHICH = click.argument(
     "which", required=False, default="active", metavar="[REVISION]", shell_complete=completion.revisions
 )
 """A revision or the id of a rollout."""
-_ANY_KIND = click.option(
-    "--any-kind",
-    is_flag=True,
-    help="Include a plain apply, a migration and a confirmation even in a compatibility mode.",
-)
 _APPLICATION = options.application("Show only the releases of this application.")
 
 
@@ -40,49 +34,16 @@ def rollout(context: click.Context) -> None:
 
 @rollout.command(epilog=options.examples("tiercast rollout show", "tiercast rollout show -o json"))
 @_APPLICATION
-@_ANY_KIND
 @options.system
 @printing.output_option("table", "json", "yaml")
-def show(form: str, *, any_kind: bool = False, application: str = "") -> int:
+def show(form: str, *, application: str = "") -> int:
     """Show the current rollout with its stages, and the sites of each unfinished release."""
     console = session.current()
     client = console.client()
+    _print(console, stages_wait.current(client, application), form)
     if application:
-        _print(console, stages_wait.current(client, application), form)
         status.print_versions(console, client, application, form)
-        return exits.Exit.OK
-    response = stages_wait.of_any_kind(client)
-    if response is None and (any_kind or not console.mode) and _is_migrating(client):
-        return int(click.get_current_context().invoke(migration.show, form=form))
-    if response is None or not (any_kind or _refers_to_current_rollout(console, response)):
-        response = client.call(api_client.Ask(path=stages_wait.PATH))
-    return _print(console, response, form)
-
-
-def _refers_to_current_rollout(console: session.Session, current: api_client.Answer) -> bool:
-    """Return whether the commands refer to the current rollout. In a compatibility mode, they refer to the most
-    recent staged rollout instead, unless the current one uses an option that release 0.2.0 lacks.
-    """
-    view = current.as_(apitypes_stages.StagesView)
-    if not console.mode or view.window or view.auto_revert:
-        return True
-    if view.state in stages_text.IN_PROGRESS and (view.migration or view.outcome or view.confirmation):
-        console.message(
-            f"warning: in a compatibility mode, this command ignores revision {view.version.revision} "
-            "unless you add --any-kind"
-        )
-    return False
-
-
-def _is_migrating(client: api_client.Client) -> bool:
-    """Return whether a migration is in progress. A coordinator of 0.2.0 does not count one as a rollout."""
-    try:
-        view = client.call(api_client.Ask(path=migration_wait.PATH)).as_(apitypes_migration.MigrationView)
-    except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.NotFoundError.code:
-            raise
-        return False
-    return view.state in stages_text.IN_PROGRESS
+    return exits.Exit.OK
 
 
 def _print(console: session.Session, response: api_client.Answer, form: str) -> int:
@@ -106,7 +67,6 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         help="Act only on the release of revision N.",
     )
     @options.application("Act only on the releases of this application.")
-    @_ANY_KIND
     @options.system
     @printing.output_option("table", "json", "yaml")
     @yes_option.accepted
@@ -114,14 +74,13 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         revision: int | None,
         form: str,
         *,
-        any_kind: bool,
         now: bool = False,
         on: str = "",
         application: str = "",
     ) -> int:
         given = {"now": now, "server": on, "application": application}
         request: dict[str, object] = {name: value for name, value in given.items() if value}
-        return _send_action(action, {"revision": revision or 0, **request}, form, any_kind=any_kind)
+        return _send_action(action, {"revision": revision or 0, **request}, form)
 
     if action == "resume":
         steer = click.option(
@@ -147,20 +106,13 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     return click.command(action, help=text, epilog=examples)(steer)
 
 
-def _send_action(action: apitypes_stages.Action, request: dict[str, object], form: str, *, any_kind: bool) -> int:
+def _send_action(action: apitypes_stages.Action, request: dict[str, object], form: str) -> int:
     """Send an action for the current rollout, or for the release that `request` selects, and print the result."""
     console = session.current()
     client = console.client()
-    any_kind = any_kind or "now" in request or action == "skip"
     if not request["revision"]:
         request = rollout_options.with_implied_application(client, request)
-    if "application" in request:
-        request["any_kind"] = True
-    elif (current := stages_wait.of_any_kind(client)) is not None:
-        request |= {"any_kind": True} if any_kind or _refers_to_current_rollout(console, current) else {}
-    elif (any_kind or not console.mode) and action != "skip" and not request["revision"] and _is_migrating(client):
-        return migration.send_action("cancel" if action == "abort" else action, form)
-    response = client.call(console.build_post(f"{stages_wait.PATH}/{action}", request))
+    response = client.call(console.build_post(f"{stages_wait.PATH}/{action}", request | {"any_kind": True}))
     if on := request.get("server"):
         console.message(f"{on} may now restart, even if that leaves its site without a replica")
     if action == "pause":
@@ -241,7 +193,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool, applicat
     )
     if response is not None and watch and exit_code:
         response = _fetch_unfinished_rollout(client, application)
-    if response is None or not exit_code or console.mode or code == exits.Exit.INTERRUPTED:
+    if response is None or not exit_code or code == exits.Exit.INTERRUPTED:
         return code
     view = response.as_(apitypes_stages.StagesView)
     is_stepping = view.migration is not None or len(view.stages) > 1 or view.waiting_for not in {"", "confirmation"}

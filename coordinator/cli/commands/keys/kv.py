@@ -117,7 +117,7 @@ def get(  # noqa: PLR0913 one for each option
     else:
         kv_published.reject_rev_with_local(rev)
         pages = iter([kv_published.read_local_page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
-    first = next(pages)  # its response tells the console the system's compatibility mode
+    first = next(pages)
     reporters: dict[str, apitypes_kv.Reporter] = {}
     sizes: list[int] = []
 
@@ -132,7 +132,7 @@ def get(  # noqa: PLR0913 one for each option
     elif form == "name" or keys_only:
         kv_listing.print_names(console, noted())
     elif form == "value" or (form == "plain" and not prefix):
-        kv_listing.print_values(console, noted(), alone=form == "value" and not prefix and not console.compatible)
+        kv_listing.print_values(console, noted(), alone=form == "value" and not prefix)
     else:
         schemas = kv_schemas.read(console, key) if socket is None and first[0].items else kv_schemas.Schemas()
         kv_listing.print_table(console, noted(), schemas)

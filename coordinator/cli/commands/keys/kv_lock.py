@@ -43,7 +43,6 @@ def check_ttl(ttl_s: float) -> None:
 
 
 def _create_transport(console: session.Session) -> transport.Transport:
-    """The requests use HTTPS, because only its responses carry the compatibility mode."""
     return transport.Transport(console.client(), 0.0, is_patient=True)
 
 
@@ -208,7 +207,6 @@ def run_with_lease(
     environment = {**console.environment, **variables}
     starting = user_command.start(kv_programs.program(), environment, stdin, is_tied=True, mark=mark)
     with kv_programs.start_forwarding_signals(starting, terminal=console.terminal) as (command, signals):
-        command.leaves_background = bool(console.mode)
         code, reason = _supervise(command, lease)
     if reason:
         hint = "the command has been stopped; run it again if its work is incomplete"

@@ -52,8 +52,6 @@ class UserCommand:
         self.may_have_quit = False
         """Whether SIGQUIT has arrived, after which an exit code of 0 does not prove that the work is done."""
         self.relayed: set[int] = set()
-        self.leaves_background = False
-        """Whether all background processes keep running if the command exits on its own."""
         self.stops_main_only = False
         """Whether a process is asked to stop only after its parent has exited."""
         self.stop_timeout_s = limits.STOP_TIMEOUT_S
@@ -108,8 +106,6 @@ class UserCommand:
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self.reap()
         status = self.process.wait(timeout_s)
-        if self.leaves_background and not self.stopping:
-            return status
         self.begin_stop_timeout()
         assert self._kill_at is not None
         while members := self._members(daemons=self.stopping):

@@ -30,7 +30,7 @@ async def test_a_branch_that_waits_for_its_window_is_healthy_and_ready():
         "scheduled",
         "7/8 servers ready, 1 not installed; 6 servers with a scheduled change",
     )
-    assert status_command._system_exit_code(view, steps_count=True) is exits.Exit.TIMED_OUT
+    assert status_command._system_exit_code(view) is exits.Exit.TIMED_OUT
     assert await roles_at(chain, "a") == {
         "ica": ("ready", "healthy", "current"),
         "shopa1": ("ready", "healthy", "scheduled"),
@@ -49,7 +49,7 @@ async def test_a_failure_shows_while_a_release_waits_and_only_on_the_failed_role
         ("failed", "scheduled", "online"),
         ("healthy", "scheduled", "online"),
     ]
-    assert status_command._system_exit_code(await status_of(chain), steps_count=True) is exits.Exit.FAILED
+    assert status_command._system_exit_code(await status_of(chain)) is exits.Exit.FAILED
     roles = await roles_at(chain, "a")
     assert (roles["ica"], roles["shopa1"]) == (
         ("ready", "healthy", "current"),
