@@ -23,7 +23,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.store.backends import memory
 from coordinator.trust import authority, tokens
 from tiercast.api import base
-from tiercast.common import clock, limits
+from tiercast.common import clock
 
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()
 C1 = names.ServerName("c1")
@@ -84,7 +84,7 @@ class Disk:
 class Link:
     """Connects the HTTP server to the coordinator without a socket, and counts the requests."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self, served: service.Mic) -> None:
         self._served = served

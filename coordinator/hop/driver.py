@@ -19,7 +19,7 @@ import msgspec
 from coordinator import effects, names
 from coordinator.hop import ack_batch, dial, ledger, link, serve
 from coordinator.host import logs
-from coordinator.propagation.protocol import events, messages, split_acks, versions, wire
+from coordinator.propagation.protocol import events, messages, split_acks, wire
 from coordinator.trust import peers
 from tiercast import errors
 from tiercast.common import redaction
@@ -134,8 +134,6 @@ class Driver:
         self._cache = book
         self._links: dict[names.LinkId, link.Link] = {}
         self._dialled: set[names.LinkId] = set()
-        self._older: dict[names.LinkId, int] = {}
-        """The protocol version of each connection that uses an older protocol than the newest."""
         self._inbox: deque[object] = deque()
         self._busy = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -331,7 +329,6 @@ class Driver:
         """Forget a closed connection and report it to the state machine."""
         self._links.pop(made.id, None)
         self._dialled.discard(made.id)
-        self._older.pop(made.id, None)
         _add_counters(self.counters, made.counters)
         self.feed(events.Disconnected(made.id, reason))
 
@@ -353,8 +350,8 @@ class Driver:
                 connection = self._links.get(link_id)
                 if connection is not None:
                     connection.close(reason)
-            case events.Authenticated(link_id, documents, protocol):
-                self._mark_authenticated(link_id, protocol, documents=documents)
+            case events.Authenticated(link_id, documents):
+                self._mark_authenticated(link_id, documents=documents)
             case events.Dial():
                 self._spawn(self._dial(output))
             case events.LogEntry(severity, phrase, facts):
@@ -363,14 +360,12 @@ class Driver:
             case _:
                 self._perform(output)
 
-    def _mark_authenticated(self, link_id: names.LinkId, protocol: int, *, documents: bool) -> None:
+    def _mark_authenticated(self, link_id: names.LinkId, *, documents: bool) -> None:
         connection = self._links.get(link_id)
         if connection is not None:
             connection.authenticated(documents=documents)
             if self._table is not None and link_id not in self._dialled:
                 connection.acks = self._acks
-            if protocol < messages.PROTOCOL:
-                self._older[link_id] = protocol
 
     def _send(self, output: events.Send) -> None:
         if output.shares_packet and self._try_send_batched(output):
@@ -378,20 +373,19 @@ class Driver:
         if output.encoded:
             self._write(output.links, output.frame, output.encoded)
             return
-        if type(output.frame) is messages.Ack and not self._older:
+        if type(output.frame) is messages.Ack:
             encoded = wire.encode(split_acks.split(output.frame.state))
             for link_id in output.links:
                 if (connection := self._links.get(link_id)) is not None:
                     connection.send_encoded(encoded)
             return
-        for links, frame in versions.frames_by_protocol(output.links, output.frame, self._older):
-            self._write(links, frame, wire.encode(frame))
+        self._write(output.links, output.frame, wire.encode(output.frame))
 
     def _try_send_batched(self, output: events.Send) -> bool:
         """Send a frame compressed and together with others. Return False if the connection is unsuitable."""
         (link_id,) = output.links
         connection = self._links.get(link_id)
-        if connection is None or connection.local or connection.piling or link_id in self._older:
+        if connection is None or connection.local or connection.piling:
             return False
         connection.send_shared(wire.encode(output.frame))
         return True
@@ -400,8 +394,7 @@ class Driver:
         connections = self._links
         if isinstance(frame, messages.Rollup):
             for uplink in filter(None, map(connections.get, links)):
-                is_plain = uplink.local or uplink.id in self._older
-                (uplink.send_encoded if is_plain else uplink.send_packed)(encoded)
+                (uplink.send_encoded if uplink.local else uplink.send_packed)(encoded)
             return
         bulk, is_chunk = isinstance(frame, link.BULK), isinstance(frame, messages.Chunk)
         if not bulk and not is_chunk:

@@ -17,7 +17,7 @@ from coordinator.hop import driver
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages, versions
+from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from tiercast import errors
 from tiercast.api import routes
@@ -61,6 +61,7 @@ class ClientMachine:
         )
         self.subscriber = subscriber.Subscriber(me, receiver, boot=0)
         self.asks = requests.RequestTracker()
+        self.asks.accepted = limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS
 
     @property
     def deadline(self) -> float:
@@ -120,8 +121,6 @@ class ClientMachine:
     def _filter_outputs(self, inner: tuple[subscriber.Output | requests.Output, ...]) -> tuple[Output, ...]:
         outputs: list[Output] = []
         for output in inner:
-            if isinstance(output, events.Authenticated):
-                self.asks.accepted = versions.concurrent_request_limit(output.protocol)
             if isinstance(output, events.Close):  # the end of a connection to a frozen peer is reported much later
                 outputs += self._filter_outputs(self.asks.on_disconnect(output.link))
             if isinstance(output, requests.RequestReceived):
@@ -172,8 +171,7 @@ class Upstream:
         """Return the maximum number of pending long-polling requests on this connection. Above that number, the
         coordinator could reject the connection's other requests.
         """
-        accepted = self._machine.asks.accepted
-        return max(accepted // 2, accepted - limits.REQUESTS_IN_FLIGHT)
+        return limits.LONG_POLLS
 
     @property
     def is_connected(self) -> bool:

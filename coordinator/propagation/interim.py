@@ -2,7 +2,7 @@
 
 A server learns of a release only from a document that it accepts. The interim document is the one that the server
 runs, with the label of the release, so no program changes. Its target is signed for one server and is never stored.
-Agents of 0.4.0 and 0.5.0 follow it like a staged rollout:
+An agent follows it like a staged rollout:
 
 - The target and its active revision are numbered just below the real ones, which the server therefore accepts next.
 - The same document is also the prepared revision, under the number of the running one. The server runs and reports

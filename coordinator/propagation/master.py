@@ -34,7 +34,7 @@ from coordinator.propagation.parent import (
     publisher,
     requests,
 )
-from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
+from coordinator.propagation.protocol import events, messages, objects, split_acks
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 from tiercast.common import limits
@@ -390,7 +390,7 @@ class Master:
             return self.asks.on_request(link, ask, most_bytes=requests.DOWNWARD_BYTES + limits.KV_FORWARDED_BYTES)
         if kind not in messages.PEOPLE:
             return self.asks.on_request(link, ask)
-        most = versions.concurrent_request_limit(messages.PROTOCOL)
+        most = limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS
         return self.asks.on_request(link, ask, most_bytes=limits.ASK_BYTES, most=most)
 
     def route_to(self, server: names.ServerId) -> names.LinkId | None:
@@ -491,8 +491,11 @@ class Master:
             self.sightings.link_down(event.child.link)
             self.machines.retain(event.child.link)
             self.offers.on_disconnect(event.child.link)
-        elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.targets:
-            self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
+        elif event.peer in self.convergence.targets:
+            # The agent beside an old relay stays connected to that relay for minutes.
+            is_only_sign = event.is_too_old and not self.convergence.facts[event.peer].links
+            if event.kind is messages.ChildKind.SHELL or is_only_sign:
+                self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
     def _on_rollup(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
         """Record a site relay's report of its servers' acks. Acks from servers outside the relay's own site are

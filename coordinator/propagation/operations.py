@@ -1,8 +1,8 @@
 """The table of operations: every request that an `ask` frame can carry, apart from those of the HTTP API.
 
-A row gives the types of the request and the response, who may send the request, who handles it, whether the
-coordinator signs it, and the first protocol version that has it. Encoding, permissions and the manual's page of
-protocol operations are derived from the table. A request that is not in the table is denied. The module is pure.
+A row gives the types of the request and the response, who may send the request, who handles it, and whether
+the coordinator signs it. Encoding, permissions and the manual's page of protocol operations are derived from the
+table. A request that is not in the table is denied. The module is pure.
 """
 
 import dataclasses
@@ -24,6 +24,7 @@ from coordinator.propagation.protocol import (
     orders,
     port_messages,
     server_status,
+    versions,
 )
 from coordinator.trust import signing
 from tiercast import errors
@@ -74,8 +75,6 @@ class Operation(Generic[Request, Response]):
     request: type[Request]
     response: type[Response]
     senders: tuple[SenderKind, ...]
-    since: int
-    """The first protocol version that has the operation. An older server responds with `not_allowed`."""
     handler: HandlingComponent = HandlingComponent.AGENT
     signed: str = ""
     """The object kind under which the coordinator signs the request; see `orders`. Every request from a parent that
@@ -83,10 +82,10 @@ class Operation(Generic[Request, Response]):
     """
     binary: bool = False
     """Whether the messages are MessagePack instead of JSON. A signed request is always MessagePack."""
-    action: str = "respond to this request"
-    """Completes the error message "the server runs Tiercast 0.1.0, which cannot ..."."""
     timeout_s: float = requests.ASK_TIMEOUT_S
     """How long a site relay waits for the response to its own request while the connection stays open."""
+    since: int = versions.OLDEST
+    """The first supported protocol version that has the operation. An older server responds with `not_allowed`."""
 
     def encode_request(self, request: Request, signer: signing.Signer | None = None) -> bytes:
         """Encode a request. A signed operation needs the `signer`."""
@@ -128,86 +127,94 @@ _PARENT, _LOCAL = (SenderKind.PARENT,), (SenderKind.LOCAL,)
 _UPWARD = (SenderKind.LOCAL, SenderKind.RELAY_CHILD)
 _COORDINATOR = HandlingComponent.COORDINATOR
 
-# fmt: off
 # From the coordinator to a server
-STATUS = Operation("status", _Empty, server_status.Status, _PARENT + _LOCAL, 1)
-RAISE_BOOT = Operation("boot", bytes, _Empty, _PARENT, 1)
-REJECT_COPY = Operation("reject-copy", bytes, _Empty, _PARENT, 6)
-CHECK = Operation("check", _Empty, prepared_body.PrepareStatus, _PARENT, 1)
-TRACE = Operation("trace", stopwatch.TraceRequest, stopwatch.Timings, _PARENT, 3)
-PORTS = Operation("ports", port_messages.PortCheck, port_messages.PortCheckResult, _PARENT, 3)
-COUNTS = Operation("counts", _Empty, measurements.ServerMetrics, _PARENT, 3)
-METRICS = Operation("metrics", _Empty, tuple[measurements.Family, ...], _PARENT + _LOCAL, 3,
-                    action="show its metrics")
-LOG = Operation("log", program_messages.LogRequest, program_messages.LogPage, _PARENT, 3,
-                action="send logs to the coordinator")
-EXITS = Operation("exits", program_messages.ExitsRequest, dict[str, program_messages.History], _PARENT, 3)
-RESTART = Operation("restart", orders.Order, _Empty, _PARENT + _LOCAL, 3, signed=orders.KIND,
-                    action="restart a role on request")
-STORE = Operation("store", orders.StoreOrder, bytes, _PARENT, 3, signed=orders.STORE_KIND)
-ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3, signed=activity.KIND, binary=True)
-JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PARENT, 4)
-JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
-JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
-MACHINE = Operation("machine", _Empty, machine_facts.Facts, _PARENT, 5, binary=True)
-SERVICES = Operation("services", _Empty, service_messages.ServiceList, _PARENT, 8, binary=True)
-READERS = Operation("readers", reader_table.Query, reader_table.ServerReaders, _PARENT, 12, binary=True)
+STATUS = Operation("status", _Empty, server_status.Status, _PARENT + _LOCAL)
+RAISE_BOOT = Operation("boot", bytes, _Empty, _PARENT)
+REJECT_COPY = Operation("reject-copy", bytes, _Empty, _PARENT)
+CHECK = Operation("check", _Empty, prepared_body.PrepareStatus, _PARENT)
+TRACE = Operation("trace", stopwatch.TraceRequest, stopwatch.Timings, _PARENT)
+PORTS = Operation("ports", port_messages.PortCheck, port_messages.PortCheckResult, _PARENT)
+COUNTS = Operation("counts", _Empty, measurements.ServerMetrics, _PARENT)
+METRICS = Operation("metrics", _Empty, tuple[measurements.Family, ...], _PARENT + _LOCAL)
+LOG = Operation("log", program_messages.LogRequest, program_messages.LogPage, _PARENT)
+EXITS = Operation("exits", program_messages.ExitsRequest, dict[str, program_messages.History], _PARENT)
+RESTART = Operation("restart", orders.Order, _Empty, _PARENT + _LOCAL, signed=orders.KIND)
+STORE = Operation("store", orders.StoreOrder, bytes, _PARENT, signed=orders.STORE_KIND)
+ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, signed=activity.KIND, binary=True)
+JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PARENT)
+JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, signed=orders.JOB_KIND)
+JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT)
+MACHINE = Operation("machine", _Empty, machine_facts.Facts, _PARENT, binary=True)
+SERVICES = Operation("services", _Empty, service_messages.ServiceList, _PARENT, binary=True)
+READERS = Operation("readers", reader_table.Query, reader_table.ServerReaders, _PARENT, binary=True)
 
 # From the coordinator to a server, for `tiercast exec`, `cp` and `port-forward`
-EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")
-EXEC_START = Operation("exec-start", exec_orders.RunCommand, _Empty, _PARENT, 5, signed="exec-start")
-EXEC_OPEN = Operation("exec-open", exec_orders.OpenFile, _Empty, _PARENT, 5, signed="exec-open")
-EXEC_READ = Operation("exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, 5, signed="exec-read",
-binary=True)
-EXEC_INPUT = Operation("exec-input", exec_orders.TerminalInput, int, _PARENT, 5, signed="exec-input")
-EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, 6, signed="exec-run",
-                     action="run a command with -i, --raw or --as")
-EXEC_PUT = Operation("exec-put", exec_orders.Put, _Empty, _PARENT, 6, signed="exec-put", action="receive files")
-EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, 7, signed="exec-put-private",
-                             action="hide an uploaded file from other users")
-EXEC_CONNECT = Operation("exec-connect", exec_orders.ConnectToLocalPort, _Empty, _PARENT, 6, signed="exec-connect",
-                         action="forward ports")
-EXEC_WRITE = Operation("exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, 6, signed="exec-write",
-                       binary=True)
+EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT)
+EXEC_START = Operation("exec-start", exec_orders.RunCommand, _Empty, _PARENT, signed="exec-start")
+EXEC_OPEN = Operation("exec-open", exec_orders.OpenFile, _Empty, _PARENT, signed="exec-open")
+EXEC_READ = Operation(
+    "exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, signed="exec-read", binary=True
+)
+EXEC_INPUT = Operation("exec-input", exec_orders.TerminalInput, int, _PARENT, signed="exec-input")
+EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, signed="exec-run")
+EXEC_PUT = Operation("exec-put", exec_orders.Put, _Empty, _PARENT, signed="exec-put")
+EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, signed="exec-put-private")
+EXEC_CONNECT = Operation("exec-connect", exec_orders.ConnectToLocalPort, _Empty, _PARENT, signed="exec-connect")
+EXEC_WRITE = Operation(
+    "exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, signed="exec-write", binary=True
+)
 
 # From the coordinator to a site relay
-HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, 5, HandlingComponent.RELAY, binary=True)
-READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5,
-HandlingComponent.RELAY,
-                          binary=True)
-INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, 7, HandlingComponent.RELAY, binary=True)
+HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, HandlingComponent.RELAY, binary=True)
+READ_ARTIFACT = Operation(
+    "read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, HandlingComponent.RELAY, binary=True
+)
+INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, HandlingComponent.RELAY, binary=True)
 
 # From a local command to the server agent
-STOP = Operation("stop", _Empty, _Empty, _LOCAL, 1)
-REST = Operation("rest", _Empty, _Empty, _LOCAL, 1)
-RETRY = Operation("retry", _Empty, _Empty, _LOCAL, 1)
-REFRESH = Operation("refresh", _Empty, _Empty, _LOCAL, 3)
-REFRESH_ALL = Operation("refresh-all", _Empty, _Empty, _LOCAL, 3)
-RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL, 3)
-IMPORT = Operation("import", _Empty, bytes, _LOCAL, 4)
-PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
-OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
+STOP = Operation("stop", _Empty, _Empty, _LOCAL)
+REST = Operation("rest", _Empty, _Empty, _LOCAL)
+RETRY = Operation("retry", _Empty, _Empty, _LOCAL)
+REFRESH = Operation("refresh", _Empty, _Empty, _LOCAL)
+REFRESH_ALL = Operation("refresh-all", _Empty, _Empty, _LOCAL)
+RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL)
+IMPORT = Operation("import", _Empty, bytes, _LOCAL)
+PROMOTE = Operation("promote", bytes, bytes, _LOCAL)
+OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL)
 
 # From the server agent to a worker process
-MAY_RESTART = Operation("may-restart", bytes, bytes, (SenderKind.AGENT,), 5, HandlingComponent.WORKER)
+MAY_RESTART = Operation("may-restart", bytes, bytes, (SenderKind.AGENT,), HandlingComponent.WORKER)
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
-PERMIT = Operation("permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), 4, HandlingComponent.RELAY,
-binary=True)
-PEER_SERVICES = Operation("peer-services", bytes, service_messages.ServiceList, (SenderKind.RELAY_CHILD,), 8,
-                          HandlingComponent.RELAY, binary=True)
-ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)
-JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
-INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (SenderKind.RELAY,), 5, _COORDINATOR)
-LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (SenderKind.PEER, *_UPWARD), 3, _COORDINATOR)
-RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
-SECRET = Operation(requests.SECRET, bytes, bytes, (SenderKind.PEER, *_UPWARD), 4, _COORDINATOR)
-SITE_REVISION = Operation("servers.revision", bytes, bytes, (SenderKind.PEER, *_UPWARD), 7, _COORDINATOR)
-KV_WRITE = Operation("kv.write", key_messages.Write, key_messages.Written, (SenderKind.RELAY,), 5, _COORDINATOR,
-                     binary=True, timeout_s=limits.KV_FORWARDED_S)
-WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (SenderKind.WEB_ROLE,), 1, _COORDINATOR)
-ROSTER = Operation("dc.roster", bytes, bytes, (SenderKind.DOMAIN_CENTRE,), 1, _COORDINATOR)
-# fmt: on
+PERMIT = Operation(
+    "permit", restart_permits.Request, bytes, (SenderKind.RELAY_CHILD,), HandlingComponent.RELAY, binary=True
+)
+PEER_SERVICES = Operation(
+    "peer-services",
+    bytes,
+    service_messages.ServiceList,
+    (SenderKind.RELAY_CHILD,),
+    HandlingComponent.RELAY,
+    binary=True,
+)
+ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, _COORDINATOR)
+JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, _COORDINATOR)
+INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (SenderKind.RELAY,), _COORDINATOR)
+LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
+RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, _COORDINATOR)
+SECRET = Operation(requests.SECRET, bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
+SITE_REVISION = Operation("servers.revision", bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
+KV_WRITE = Operation(
+    "kv.write",
+    key_messages.Write,
+    key_messages.Written,
+    (SenderKind.RELAY,),
+    _COORDINATOR,
+    binary=True,
+    timeout_s=limits.KV_FORWARDED_S,
+)
+WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (SenderKind.WEB_ROLE,), _COORDINATOR)
+ROSTER = Operation("dc.roster", bytes, bytes, (SenderKind.DOMAIN_CENTRE,), _COORDINATOR)
 
 TABLE: Mapping[str, Operation[Any, Any]] = {
     row.name: row for row in tuple(globals().values()) if isinstance(row, Operation)

@@ -118,6 +118,7 @@ def hello(number: int, known: int) -> messages.Hello:
         held.digest,
         b"",
         None,
+        max_protocol=messages.PROTOCOL,
     )
 
 
@@ -191,7 +192,7 @@ class Parents:
     @staticmethod
     def _greeted(link: names.LinkId, mood: str) -> list[events.Input]:
         cluster = names.ClusterId("other") if mood == "is another cluster" else CLUSTER
-        welcome = messages.Welcome(messages.GREETING, cluster, 0, NOTHING.numbers, b"")
+        welcome = messages.Welcome(messages.GREETING, cluster, 0, NOTHING.numbers, b"", max_protocol=messages.PROTOCOL)
         match mood:
             case "is silent":
                 return []

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from coordinator import names
 from coordinator.propagation.parent import ack_table
-from coordinator.propagation.protocol import ack_bounds, events, messages, objects, split_acks, versions, wire
+from coordinator.propagation.protocol import ack_bounds, events, messages, objects, split_acks, wire
 from coordinator.runtime.relay import timed_relay
 from tests.security import cluster
 from tiercast.common import limits
@@ -37,14 +37,12 @@ def shared_with(changes):
 
 
 @given(CHANGES, st.builds(names.Epoch, EDGE, EDGE), st.builds(names.Serial, EDGE, EDGE))
-def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
+def test_an_ack_arrives_as_it_was(changes, epoch, admission):
     serials = objects.SerialNumbers(names.Serial(1, 7), names.Serial(1, 2), admission)
     ack = signed().ack(
         **{"epoch": epoch, "stored_serials": serials, "issuer": "ca", "program": "9", "max_protocol": 2} | changes
     )
-    frames = dict(versions.frames_by_protocol((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
-    assert frames[1,] == frames[2,] == messages.Ack(ack)
-    assert wire.decode_ack_frame(wire.encode(frames[3,])) == ack
+    assert wire.decode_ack_frame(wire.encode(split_acks.split(ack))) == ack
 
 
 @given(st.lists(st.tuples(NUMBER, NUMBER, NUMBER), min_size=2, max_size=2))
@@ -53,7 +51,7 @@ def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers)
     for boot, seq, admission in numbers:
         serials = objects.SerialNumbers(admission=names.Serial(1, admission))
         ack = signed().ack(epoch=names.Epoch(boot, seq), stored_serials=serials)
-        ((_, frame),) = versions.frames_by_protocol((1,), messages.Ack(ack), {})
+        frame = split_acks.split(ack)
         starts.add(wire.encode(frame)[: -messages.OWN_BYTES])
         orders.append((ack.epoch, frame.own[: split_acks.EPOCH_BYTES]))
         assert ack_bounds.truncate_ack(ack) is ack
@@ -94,7 +92,7 @@ def ic_states(steps, *, split):
         for rollup in cluster.sent_frames(
             (*(outputs or ()), *machine.handle(events.Tick(), now + 0.06)), messages.Rollup
         ):
-            reported |= {row.server: row for row in versions.translate_frame(rollup, 1).rows}
+            reported |= {row.server: row for row in split_acks.with_full_acks(rollup).rows}
         assert reported == relay.table.rows
         children = [dataclasses.replace(child, told=child.ack) for child in relay.publisher.children.values()]
         yield dict(reported), children, machine.awaited, due, dict(machine.watch.times(names.Version(1, 1)))
@@ -135,13 +133,11 @@ def table_of(servers, shared, awaited=0):
 
 @pytest.mark.parametrize("servers", [1, 600, 1300, limits.LINKS])
 @pytest.mark.parametrize("letter", ["", "\U0001f600"])
-@pytest.mark.parametrize("protocol", [1, 2])
-def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
+def test_groups_fit_a_frame(servers, letter):
     table = table_of(servers, ack_bounds.truncate_ack(shared_with({"issuer": letter * 99, "program": letter * 99})))
-    rollups = table.flush(0.0, answered=True)
-    older = [wire.decode(wire.encode(versions.translate_frame(one, protocol))[wire.HEADER_BYTES :]) for one in rollups]
+    rollups = [wire.decode(wire.encode(one)[wire.HEADER_BYTES :]) for one in table.flush(0.0, answered=True)]
     assert all(len(one.groups) == 1 and not one.rows for one in rollups)
-    assert [row for one in older for row in one.rows] == list(table.rows.values())
+    assert [row for one in rollups for row in split_acks.with_full_acks(one).rows] == list(table.rows.values())
 
 
 @pytest.mark.parametrize(

@@ -170,7 +170,16 @@ class Cluster:
     def hello(self, kind: KINDS, name: str, server: str = "", **changes: object) -> messages.Hello:
         held = self.admissions.get(sid(server))
         plain = messages.Hello(
-            1, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"" if held is None else held.raw, None
+            1,
+            CLUSTER,
+            kind,
+            name,
+            1,
+            objects.SerialNumbers(),
+            "",
+            b"" if held is None else held.raw,
+            None,
+            max_protocol=messages.PROTOCOL,
         )
         return msgspec.structs.replace(plain, **changes)
 
@@ -218,7 +227,9 @@ def linked_upwards(machine: state_machine.Relay | core.Shell, made: Cluster, lin
         dial = next(one.dial for one in outputs if isinstance(one, events.Dial))
     number = names.LinkId(link)
     machine.handle(events.Opened(dial, number, sid("c1"), proof("c1")), 1.0)
-    welcome = messages.Welcome(1, CLUSTER, 0, made.content.numbers, made.admissions[sid("c1")].raw)
+    welcome = messages.Welcome(
+        1, CLUSTER, 0, made.content.numbers, made.admissions[sid("c1")].raw, max_protocol=messages.PROTOCOL
+    )
     machine.handle(events.FrameReceived(number, welcome), 1.0)
     assert machine.subscriber.link == number
     return number

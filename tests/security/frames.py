@@ -124,6 +124,7 @@ class Writer:
             self.digest(),
             self.raw(),
             ack,
+            max_protocol=messages.PROTOCOL,
         )
 
     def frame(self) -> messages.AnyFrame:
@@ -133,7 +134,9 @@ class Writer:
         welcome = rng.choice([cluster.CLUSTER, names.ClusterId(self.text())])
         makers = (
             self.hello,
-            lambda: messages.Welcome(1, welcome, self.integer(), self.numbers(), self.raw()),
+            lambda: messages.Welcome(
+                1, welcome, self.integer(), self.numbers(), self.raw(), max_protocol=messages.PROTOCOL
+            ),
             self.chunk,
             lambda: messages.Offer(
                 tuple(self.raw() for _ in range(rng.choice([0, 1, 3, 4, 5, 30]))),

@@ -35,7 +35,7 @@ FRAMES = tuple(
     wire.encode(frame)[wire.HEADER_BYTES :]
     for frame in (
         MADE.hello(cluster.KINDS.SHELL, "", "n1", ack=MADE.ack()),
-        messages.Welcome(1, cluster.CLUSTER, 1, objects.SerialNumbers(), b"x"),
+        messages.Welcome(1, cluster.CLUSTER, 1, objects.SerialNumbers(), b"x", max_protocol=messages.PROTOCOL),
         messages.Offer((MADE.trust.raw,), messages.Chunk(MADE.digest, "", 0, 1, 1, b"x")),
         messages.Rollup(1, True, (messages.Row(cluster.sid("n1"), True, MADE.ack()),)),
         messages.Ask(1, "status", "", True, b"x"),

@@ -97,7 +97,9 @@ class Attack:
             self.feed(events.Opened(self.dials.pop(), names.LinkId(self.links), cluster.sid("c1"), cluster.proof("c1")))
             raw = self.made.admissions[cluster.sid("c1")].raw
             boot = rng.choice(frames.INTEGERS)
-            welcome = messages.Welcome(1, cluster.CLUSTER, boot, objects.SerialNumbers(), raw)
+            welcome = messages.Welcome(
+                1, cluster.CLUSTER, boot, objects.SerialNumbers(), raw, max_protocol=messages.PROTOCOL
+            )
             self.feed(events.FrameReceived(names.LinkId(self.links), welcome))
         else:
             link = names.LinkId(rng.randint(max(1, self.links - 12), self.links))

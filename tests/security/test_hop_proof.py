@@ -99,7 +99,14 @@ def test_a_parent_with_the_wrong_key_is_rejected(made: cluster.Cluster, child: s
         found = [each.dial for each in followed if isinstance(each, events.Dial)]
     link = names.LinkId(9)
     one.handle(events.Opened(found[0], link, cluster.sid("c1"), events.PeerAuthInfo(cluster.key("c2"))), 1.0)
-    welcome = messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, made.admissions[cluster.sid("c1")].raw)
+    welcome = messages.Welcome(
+        1,
+        cluster.CLUSTER,
+        0,
+        made.content.numbers,
+        made.admissions[cluster.sid("c1")].raw,
+        max_protocol=messages.PROTOCOL,
+    )
     outputs = one.handle(events.FrameReceived(link, welcome), 1.0)
     assert one.subscriber.link is None
     (close,) = [each for each in outputs if isinstance(each, events.Close)]

@@ -113,7 +113,9 @@ def test_a_stream_of_new_referrals_does_not_end_the_pause_between_dials(made):
 
 
 def test_only_unplaced_servers_poll_the_agent_on_the_server_of_an_absent_coordinator(made):
-    welcome = messages.Welcome(1, cluster.CLUSTER, 0, objects.SerialNumbers(), made.admissions[sid("c1")].raw)
+    welcome = messages.Welcome(
+        1, cluster.CLUSTER, 0, objects.SerialNumbers(), made.admissions[sid("c1")].raw, max_protocol=messages.PROTOCOL
+    )
     found, _ = dialled(made, {REFERRER: welcome}.get)
     assert 2 <= found.count(REFERRER) <= MINUTE_S / limits.REFERRAL_RETRY_S + 1
     found, _ = dialled(made, {REFERRER: welcome}.get, unplaced=False)

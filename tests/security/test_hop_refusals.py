@@ -19,23 +19,31 @@ def test_the_coordinator_reports_why_it_rejected_a_server_until_the_server_conne
     made = cluster.Cluster()
     mic = made.mic()
     hello = made.hello(SHELL, "", "n1")
-    outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, max_protocol=0))
-    assert "incompatible protocol version" in cluster.sent_frames(outputs, messages.Bye)[0].reason
-    assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n1"))
+    outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, max_protocol=12, program="0.11.0"))
+    assert "the server runs Tiercast 0.11.0" in cluster.sent_frames(outputs, messages.Bye)[0].reason
+    assert "refused: the server runs Tiercast 0.11.0" in mic.convergence.reason(SID("n1"))
     cluster.come(mic, 2, SID("n1"), hello)
     assert "refused" not in mic.convergence.reason(SID("n1"))
+
+
+def test_the_coordinator_names_the_version_and_the_steps_for_the_server_of_an_old_relay() -> None:
+    made = cluster.Cluster()
+    mic = made.mic()
+    cluster.come(mic, 1, SID("n1"), made.hello(messages.ChildKind.IC, "icn1", "n1", max_protocol=12, program="0.11.0"))
+    reason = mic.convergence.reason(SID("n1"))
+    assert ("Tiercast 0.11.0" in reason, "`tiercast server stop`" in reason) == (True, True)
 
 
 def test_a_relay_reports_rejected_servers_to_the_coordinator() -> None:
     made = cluster.Cluster()
     ic, mic = made.ic(), made.mic()
     cluster.linked_upwards(ic, made)
-    hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), max_protocol=0)
+    hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), max_protocol=12, program="0.11.0")
     outputs = cluster.come(ic, 1, SID("n2"), hello, 2.0)
     reported = rows((*outputs, *ic.handle(events.Tick(), 3.5)))[SID("n2")]
-    assert (reported.linked, "incompatible protocol version" in reported.remark) == (False, True)
+    assert (reported.linked, "the server runs Tiercast 0.11.0" in reported.remark) == (False, True)
     mic.convergence.row(names.LinkId(5), reported, 12.0)
-    assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n2"))
+    assert "refused: the server runs Tiercast 0.11.0" in mic.convergence.reason(SID("n2"))
 
 
 def test_a_relays_own_rejection_is_reported_for_each_of_its_servers() -> None:

@@ -400,7 +400,7 @@ def test_a_relay_forwards_coordinator_requests_only_to_its_own_servers(made: clu
         messages.Rollup(1, True, ()),
         messages.Newest(objects.SerialNumbers()),
         messages.Offer((b"x",), None),
-        messages.Welcome(1, cluster.CLUSTER, 0, objects.SerialNumbers(), b""),
+        messages.Welcome(1, cluster.CLUSTER, 0, objects.SerialNumbers(), b"", max_protocol=messages.PROTOCOL),
         messages.Bye("", 0.0),
     ],
     ids=lambda frame: type(frame).__name__.lower(),

@@ -184,7 +184,9 @@ def _trusting_all(identity: authority.Identity) -> ssl.SSLContext:
 
 def _hello() -> messages.Hello:
     numbers = objects.SerialNumbers()
-    return messages.Hello(1, CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", b"", None)
+    return messages.Hello(
+        1, CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", b"", None, max_protocol=messages.PROTOCOL
+    )
 
 
 SPEECHES: dict[str, tuple[bytes, bytes]] = {

@@ -30,7 +30,7 @@ SECRET = "correct horse battery"
 class Link:
     """Of WS to MIC, without a link."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self, served: service.Mic) -> None:
         self._served = served

@@ -11,7 +11,7 @@ from typing import Protocol
 import msgspec
 
 from coordinator import names
-from coordinator.propagation.protocol import events, messages, versions, wire
+from coordinator.propagation.protocol import events, messages, split_acks, wire
 from tests.simulation import engine
 from tiercast.common import limits
 
@@ -73,7 +73,6 @@ class Network:
         self._ends: dict[names.LinkId, tuple[Connection, int]] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         self._links = 0
-        self._older: dict[names.LinkId, int] = {}
 
     # --- listening and dialling -----------------------------------------------------------------------------------
 
@@ -125,19 +124,17 @@ class Network:
     # --- frames ---------------------------------------------------------------------------------------------------
 
     def send(self, links: tuple[names.LinkId, ...], frame: messages.AnyFrame) -> None:
-        for some, form in versions.frames_by_protocol(links, frame, self._older):
-            payload = wire.encode(form)[wire.HEADER_BYTES :]
-            for link in some:
-                found = self._ends.get(link)
-                if found is not None and found[0].ends[found[1]].open:
-                    self._pass(*found, payload)
+        form = split_acks.split(frame.state) if isinstance(frame, messages.Ack) else frame
+        payload = wire.encode(form)[wire.HEADER_BYTES :]
+        for link in links:
+            found = self._ends.get(link)
+            if found is not None and found[0].ends[found[1]].open:
+                self._pass(*found, payload)
 
-    def authenticated(self, link: names.LinkId, protocol: int = messages.PROTOCOL) -> None:
+    def authenticated(self, link: names.LinkId) -> None:
         found = self._ends.get(link)
         if found is not None:
             found[0].ends[found[1]].authenticated = True
-            if protocol < messages.PROTOCOL:
-                self._older[link] = protocol
 
     def close(self, link: names.LinkId, reason: str) -> None:
         """One side ends the connection; the other learns it as it learns a frame."""

@@ -153,8 +153,8 @@ class Process:
                         self.env.engine.after(0.01, lambda link=link: self._drained(link))  # type: ignore[misc]
             case events.Close(link, reason):
                 self.env.network.close(link, reason)
-            case events.Authenticated(link, _documents, protocol):
-                self.env.network.authenticated(link, protocol)
+            case events.Authenticated(link):
+                self.env.network.authenticated(link)
             case events.Dial():
                 self.env.network.dial(self, output)
             case events.Store():

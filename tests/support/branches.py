@@ -321,6 +321,8 @@ class Chain:
         if failing and level is not messages.Level.READY:
             roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
         code, detail = agent.deferral.status_note
+        waiting, wait = agent.deferral.schedule, agent.deferral.wait
+        awaited, reason = (waiting.revision, wait.reason.value) if waiting and wait else (0, "")
         return messages.AckState(
             effective.version(agent.target, agent.pointer),
             agent.pointer.digest,
@@ -331,4 +333,6 @@ class Chain:
             detail,
             roles=tuple(roles),
             max_protocol=agent.max_protocol,
+            awaited_revision=awaited,
+            wait_reason=reason,
         )

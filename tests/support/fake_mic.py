@@ -19,7 +19,6 @@ from tests.support import (
     fake_mic_views,
 )
 from tiercast.api import base, compatibility, problems, remote, routes, secrets, servers, upgrades
-from tiercast.common import limits
 
 ACTIVE = names.Version(1, 42)
 DIGEST = "d" * 64
@@ -231,7 +230,7 @@ GOOD: dict[str, Any] = {
 class FakeUpstream:
     """Records its requests; `answers` has a result by verb: a struct, a `Problem` or an exception."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = dict(GOOD)

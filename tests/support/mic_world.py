@@ -167,7 +167,16 @@ class Tree:
         link = names.LinkId(self._made)
         admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
-            1, CLUSTER, messages.ChildKind.SHELL, "", 1, objects.SerialNumbers(), "", admission.raw, None
+            1,
+            CLUSTER,
+            messages.ChildKind.SHELL,
+            "",
+            1,
+            objects.SerialNumbers(),
+            "",
+            admission.raw,
+            None,
+            max_protocol=messages.PROTOCOL,
         )
         self.links[server] = link
         self.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
@@ -179,7 +188,16 @@ class Tree:
         link = names.LinkId(self._made)
         admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
-            1, CLUSTER, messages.ChildKind.IC, role, 1, objects.SerialNumbers(), "", admission.raw, None
+            1,
+            CLUSTER,
+            messages.ChildKind.IC,
+            role,
+            1,
+            objects.SerialNumbers(),
+            "",
+            admission.raw,
+            None,
+            max_protocol=messages.PROTOCOL,
         )
         self.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
         self.feed(events.FrameReceived(link, hello))

@@ -20,7 +20,7 @@ from coordinator.propagation import operations
 from coordinator.propagation.protocol import by_application, effective, messages
 from tests.support import agent_status, mic_world
 from tiercast.api import base, people, program_messages, programs
-from tiercast.common import clock, limits
+from tiercast.common import clock
 
 EXAMPLE = pathlib.Path(__file__).with_suffix(".yaml")
 CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"
@@ -83,7 +83,7 @@ def _ack(target, pointer, epoch, role):
 
 
 class Chain:
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self, world, mic, tree):
         self.world, self.mic, self.tree = world, mic, tree

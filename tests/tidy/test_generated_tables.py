@@ -81,12 +81,11 @@ def protocol_operations():
             ", ".join(sender.value for sender in operation.senders).capitalize(),
             operation.handler.value,
             "yes" if operation.signed else "no",
-            operation.since,
             purposes.get(name, ""),
         )
         for name, operation in sorted(operations.TABLE.items())
     ]
-    return table(("Operation", "Accepted from", "Handled by", "Signed", "Since protocol", "Purpose"), rows)
+    return table(("Operation", "Accepted from", "Handled by", "Signed", "Purpose"), rows)
 
 
 def with_link(text, link):

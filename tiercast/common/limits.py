@@ -30,7 +30,6 @@ INLINE_BYTES = 64 * 1024  # a body up to this size is sent within the offer
 ASK_PART_BYTES = 256 * 1024
 ASK_BYTES = DOCUMENT_BYTES + ASK_PART_BYTES  # the largest request is an upload
 REQUESTS_IN_FLIGHT = 64  # concurrent requests per connection and direction
-ASKS_WAITING = 512  # extra long polls per web role at a coordinator before 0.7.0
 LONG_POLLS = 32_000  # per web role, so that two accounts with the most watches leave room for others
 WAITING_REQUESTS = 1_000  # long polls per account, other than watches; each change of the state wakes many of them
 ASK_WAITING_BYTES = 16 * 1024  # per long poll

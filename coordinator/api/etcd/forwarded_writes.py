@@ -16,8 +16,6 @@ from typing import Any
 
 import anyio
 import grpc
-import grpc.aio
-import msgspec
 from aetcd.rpc import rpc_pb2
 from google.protobuf import message as protobuf
 
@@ -31,7 +29,7 @@ from coordinator.propagation.keys import messages
 from coordinator.propagation.parent import requests
 from tiercast import errors
 from tiercast.api import base
-from tiercast.common import endpoints, limits
+from tiercast.common import limits
 
 METHODS = ("Put", "DeleteRange", "Txn")
 LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`
@@ -53,26 +51,11 @@ _FAILURES = {
 }
 
 
-class UpstreamCoordinator(msgspec.Struct, frozen=True):
-    """The coordinator to which a site relay is connected."""
-
-    protocol: int
-    etcd_endpoint: endpoints.Endpoint | None
-
-
 class Forwarder:
     """Sends the writes of one site relay's etcd port to the coordinator."""
 
-    def __init__(
-        self,
-        upward: parent_requests.PendingRequests,
-        leader: Callable[[], UpstreamCoordinator | None],
-        tls: Callable[[], listener.Tls],
-    ) -> None:
-        """Create the forwarder. `leader` returns None while the relay is offline. `tls` returns the certificate for
-        the etcd port of an older coordinator.
-        """
-        self._upward, self._leader, self._tls = upward, leader, tls
+    def __init__(self, upward: parent_requests.PendingRequests) -> None:
+        self._upward = upward
         self._slots = anyio.Semaphore(limits.REQUESTS_IN_FLIGHT // 2)
         self._large_slots = anyio.Semaphore(LARGE_AT_ONCE)
 
@@ -80,11 +63,9 @@ class Forwarder:
         """Forward a write and return the response. The caller must cancel this call at the client's deadline. Raises
         `EtcdError` if the write fails.
         """
-        data, leader = request.SerializeToString(), self._leader()
+        data = request.SerializeToString()
         if len(data) > limits.KV_FORWARDED_BYTES:
             raise refusals.etcd_error(_CODE.INVALID_ARGUMENT, refusals.TOO_LARGE)
-        if leader is not None and leader.protocol < operations.KV_WRITE.since:
-            return row.gives.FromString(await self._send_to_etcd_port(leader, row, data, context))
         is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _may_return_values(request)
         write = messages.Write(row.method, data, context.token, context.peer(), context.time_remaining())
         result = await self._send(write, is_large=is_large)
@@ -109,32 +90,6 @@ class Forwarder:
         if result.status:
             raise refusals.etcd_error(_CODE.__members__.get(result.status, _CODE.UNKNOWN), result.message)
         return result
-
-    async def _send_to_etcd_port(
-        self, leader: UpstreamCoordinator, row: service.MethodSpec, data: bytes, context: Any
-    ) -> bytes:
-        """Send a write to a coordinator of release 0.3.0 or older, which accepts writes only on its etcd port. Each
-        write has its own connection, so that no connection outlives the leader.
-        """
-        if leader.etcd_endpoint is None:
-            raise refusals.etcd_error(_CODE.FAILED_PRECONDITION, _NO_PORT)
-        tls, options = self._tls(), (("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1))
-        credentials = grpc.ssl_channel_credentials(tls.roots, tls.key, tls.cert)
-        metadata = [(service.TOKEN, context.token)] if context.token else []
-        async with (
-            self._slots,
-            grpc.aio.secure_channel(str(leader.etcd_endpoint), credentials, options) as channel,
-        ):
-            call = channel.unary_unary(f"/{row.service}/{row.method}")
-            try:
-                return bytes(
-                    await call(data, metadata=metadata, timeout=context.time_remaining() or requests.ASK_TIMEOUT_S)
-                )
-            except grpc.aio.AioRpcError as error:
-                details = error.details() or ""
-                if details.startswith(("etcdserver:", "tiercast:")):
-                    raise refusals.etcd_error(error.code(), details) from error
-                raise refusals.etcd_error(_CODE.UNAVAILABLE, _NO_RESPONSE) from error
 
 
 def _may_return_values(request: Any) -> bool:

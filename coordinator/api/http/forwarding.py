@@ -29,6 +29,7 @@ ENDING = frozenset(
 )  # fmt: skip
 """The API operations that can revoke a token or reduce its rights."""
 SHARE = 4  # a token may have this many times as many long polls as there is still room for
+UNSHARED = 512  # up to this capacity, one token may use all of it
 WARNING_RATIO = 0.9
 UPSTREAM_S = requests.ASK_TIMEOUT_S + 5.0  # the link's own timeout is shorter
 
@@ -146,14 +147,12 @@ class Forwarder:
 
     def _check_room(self, route: routes.Route, token: str) -> None:
         """Raise an error unless the token may start another long poll. The more long polls a token has, the more room
-        it must leave for others. A watch gets an error that clients do not retry, because its events would be late. The
-        exception is a limit that will rise, once the web role has connected or the coordinator has been upgraded.
+        it must leave for others. A watch gets an error that clients do not retry, because its events would be late.
         """
         free, own = self.capacity - self.waiting, self._by_token[token]
-        if free > 0 and (own < SHARE * free or self.capacity <= limits.ASKS_WAITING):
+        if free > 0 and (own < SHARE * free or self.capacity <= UNSHARED):
             return
-        is_final = route.verb is base.Verb.KV_WATCH and self._upstream.may_wait > limits.ASKS_WAITING
-        kind = errors.NoSpaceError if is_final else errors.BusyError
+        kind = errors.NoSpaceError if route.verb is base.Verb.KV_WATCH else errors.BusyError
         raise kind(
             f"too many long-polling requests at this web role: {self.waiting}, of which {own} have this token (limit "
             f"{self.capacity})",

@@ -13,9 +13,6 @@ from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
 from tiercast.api import job_messages
 
-PARAMETERS_SINCE = 5
-_NO_PARAMETERS = "its version of Tiercast has no job parameters"
-
 
 class Job(msgspec.Struct, frozen=True):
     """An enabled job and its server."""
@@ -69,7 +66,7 @@ async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: fl
     targets = {
         job.server: (job.server_id, cached_table(ctx).next_report_request(job.server))
         for job in jobs
-        if (state := last_server_ack(ctx, job)) is not None and state.max_protocol >= operations.JOBS.since
+        if last_server_ack(ctx, job) is not None
     }
     for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
         if not isinstance(report, server_requests.Failure):
@@ -89,14 +86,9 @@ async def start(
     """Send each job's server a signed instruction to run the job, and return the failures. `run` is the id of the
     run; sending the same id again does not run a job twice.
     """
-    too_old = {  # such a server would ignore the parameters
-        job: server_requests.Failure(operations.JOB_START, job_messages.BAD_PARAMETERS, _NO_PARAMETERS)
-        for job in jobs
-        if parameters and (state := ctx.servers.ack(job.server_id)) and state.max_protocol < PARAMETERS_SINCE
-    }
     order = functools.partial(orders.JobOrder, run=run, parameters=dict(parameters))
-    targets = {job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs if job not in too_old}
+    targets = {job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs}
     failures = await ctx.servers.call_each(operations.JOB_START, targets, within_s)
     for job in jobs:
         cached_table(ctx).schedule_early_poll(job.server, ctx.clock.monotonic())
-    return {**failures, **too_old}
+    return failures

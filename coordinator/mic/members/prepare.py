@@ -423,8 +423,6 @@ async def send_copy_order(ctx: context.RequestContext, server: names.ServerId, a
     response = await ctx.servers.try_call(operations.STORE, server, store_order)
     if isinstance(response, bytes):
         return wording.shorten(response.decode(errors="replace"), 200)
-    if response.is_unsupported:
-        return "runs a version that is too old to move the store, and must be upgraded first"
     return f"rejected the request: {response.detail or response.code}"
 
 

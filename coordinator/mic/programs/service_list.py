@@ -57,9 +57,9 @@ async def _collect_reports(
         server_id = ids.get(server)
         ack = None if server_id is None else ctx.servers.ack(server_id)
         tracker.on_request(server, ctx.clock.monotonic(), _offline_since(ctx, server_id))
-        if server_id is not None and ack is not None and ack.max_protocol >= operations.SERVICES.since:
+        if server_id is not None and ack is not None:
             targets[server] = server_id, None
-        elif server_id is None or ack is not None or ctx.settled:  # the server is too old, or has never connected
+        elif server_id is None or ctx.settled:  # the server has never connected
             tracker.give_up(server)
     for server, report in (await ctx.servers.call_each(operations.SERVICES, targets, RESPONSE_S)).items():
         if not isinstance(report, server_requests.Failure):

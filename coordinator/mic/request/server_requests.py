@@ -77,12 +77,12 @@ class Failure(msgspec.Struct, frozen=True):
             return errors.UnreachableError(f"{server} is offline or did not respond ({code})", hint=see_state)
         if self.is_unsupported and self.release == program.VERSION:
             return errors.RefusedError(
-                f"a worker process on {server} still runs an older version, which cannot {self.operation.action}",
+                f"a worker process on {server} still runs an older version, which cannot respond to this request",
                 hint=f"run `tiercast upgrade refresh`, or `tiercast server refresh --all` on {server}",
             )
         if self.is_unsupported:
             return errors.RefusedError(
-                f"{server} runs Tiercast {self.release or '0.1.0'}, which cannot {self.operation.action}",
+                f"{server} runs Tiercast {self.release}, which cannot respond to this request",
                 hint=f"upgrade {server} first",
             )
         if code == errors.ConflictError.code and self.operation.signed:

@@ -9,27 +9,12 @@ from coordinator.mic.request import context, tracks
 from coordinator.propagation.protocol import objects
 from tiercast.common import limits
 
-RANGES_SINCE = 8  # the first protocol in which agents read ranges
-
 _Text = TypeVar("_Text", bound=str)
-
-
-def range_support(ctx: context.RequestContext) -> dict[names.ServerId, bool]:
-    """Return for each server whether all agents of its site read ranges. The servers of a site switch to a new secret
-    or port together, so one older agent decides for all of them.
-    """
-    view = ctx.convergence
-    outdated = {
-        entry.site
-        for server, entry in view.targets.items()
-        if (ack := view.facts[server].ack) is not None and ack.max_protocol < RANGES_SINCE
-    }
-    return {server: entry.site not in outdated for server, entry in view.targets.items()}
 
 
 def hold(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> objects.HeldServers:
     """Return the hold of a halted release for these servers."""
-    return objects.HeldServers.select(servers, range_support(ctx) if len(servers) > limits.EARLY_SERVERS else {})
+    return objects.HeldServers.select(servers, ctx.convergence.targets)
 
 
 def share_bytes(ctx: context.RequestContext) -> int:

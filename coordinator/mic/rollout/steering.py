@@ -396,10 +396,6 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
 def _servers_waiting_for_replicas(ctx: context.RequestContext) -> dict[names.ServerName, names.ServerId]:
     """Return the connected servers that wait for other replicas."""
     blocked = {ctx.convergence.targets[server].name: server for server in windows.short_of_replicas(ctx)}
-    target = ctx.state.content.target
-    hold = target.content.restart_policy.hold if target and target.content.restart_policy else None
-    if hold is not None and hold.for_replicas:
-        blocked |= {entry.name: server for server, entry in ctx.convergence.targets.items() if server in hold.servers}
     view = ctx.convergence
     for release in _stopped_releases(ctx):  # the failure that has stopped it may be that of the other replica
         held = owed_releases.unstarted_servers(view, release, release.owing)

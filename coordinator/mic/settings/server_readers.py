@@ -64,7 +64,6 @@ class Survey:
         }
         self.servers = {server: one for server, one in ctx.convergence.targets.items() if one.site in reached}
         self._responses: dict[names.ServerId, _Response] = {}
-        self._outdated: set[names.ServerId] = set()
         self._expired: set[names.ServerId] = set()
 
     async def run(self, deadline: float, least_s: float = LAST_ROUND_S) -> None:
@@ -96,8 +95,7 @@ class Survey:
         return [
             server
             for server in self.servers
-            if server not in self._outdated
-            and (server in self._expired or server not in self._responses or not self._responses[server].is_final)
+            if (server in self._expired or server not in self._responses or not self._responses[server].is_final)
             and self._is_reachable(server)
         ]
 
@@ -124,8 +122,6 @@ class Survey:
                 self._responses[server] = _Response(response, times[server][1], has_keys)
                 self._expired.discard(server)
                 self._remember(server, response)
-            elif response.is_unsupported:
-                self._outdated.add(server)
 
     def _remember(self, server: names.ServerId, response: reader_table.ServerReaders) -> None:
         listings = self._ctx.component(LastListings)
@@ -166,7 +162,7 @@ class Survey:
         """Return the fields that describe the servers."""
         known, pending = self._known(), self._pending()
         waiting = {one for one in pending if one not in known or not known[one].has_keys}
-        offline = self.servers.keys() - known.keys() - self._outdated - waiting
+        offline = self.servers.keys() - known.keys() - waiting
         sites = {self.servers[one].site for one in offline}
         sites -= {target.site for server, target in self.servers.items() if server not in offline}
         return readers.Readers(
@@ -177,7 +173,6 @@ class Survey:
             waiting_servers=self._names(waiting),
             offline_servers=self._names(offline),
             offline_sites=tuple(sorted(sites)),
-            outdated_servers=self._names(self._outdated),
         )
 
     def _names(self, servers: set[names.ServerId]) -> tuple[str, ...]:

@@ -1,8 +1,4 @@
-"""Sends the system's release to the servers that reject the active document, as `propagation.interim` describes.
-
-A site relay before protocol 7 cannot pass an interim revision on. The coordinator therefore stops sending its
-heartbeat to that relay for a while, which makes the server connect to the coordinator itself.
-"""
+"""Sends the system's release to the servers that reject the active document, as `propagation.interim` describes."""
 
 import msgspec
 
@@ -13,15 +9,13 @@ from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.restarts import pending, restart_status
 from coordinator.propagation import interim, operations, site_reader
-from coordinator.propagation.protocol import messages, objects, restarts, server_status
+from coordinator.propagation.protocol import messages, objects, restarts, server_status, versions
 from tiercast.api import upgrades
 
 CHECK_S = 2.0
 AGAIN_S = 10.0  # between two deliveries, if the first one was lost
 ATTEMPTS = 6  # a server that has ignored this many deliveries gets the next one only after `CYCLE_S`
-MUTED_S = 180.0  # a server without a relay of its own needs twice `limits.STALE_S` to try another parent
-CYCLE_S = 1800.0  # a server may have no route to the coordinator, and its site must not stay without heartbeats
-BY_HAND = "install the release on it with the line that `tiercast token create --install --server NAME` prints"
+CYCLE_S = 1800.0
 
 
 class _ServerUpgradeProgress(msgspec.Struct):
@@ -34,7 +28,6 @@ class _ServerUpgradeProgress(msgspec.Struct):
     """Whether there is nothing more to send."""
     has_switched: bool = False
     """Whether the server has reported the version of the release."""
-    detour_since: float | None = None
     attempts: int = 0
     due: float = 0.0
 
@@ -83,14 +76,12 @@ async def reconcile(ctx: context.RequestContext) -> float:
         assert release is not None
         known.setdefault(server, _ServerUpgradeProgress(release))
     unsettled = {server: known[server] for server in servers if _may_proceed(ctx, server, known[server])}
-    due = {server: (server, None) for server, progress in unsettled.items() if _is_due(ctx, server, progress)}
+    due = {server: (server, None) for server, progress in unsettled.items() if ctx.clock.monotonic() >= progress.due}
     for server, status in (await ctx.servers.call_each(operations.STATUS, due) if due else {}).items():
         if not isinstance(status, server_requests.Failure) and _cannot_read_active_revision(
             ctx, server, known[server].release
         ):
             await _send_interim_revision(ctx, server, known[server], status)
-    detours = (_silenced_relay_link(ctx, server, progress) for server, progress in unsettled.items())
-    ctx.master.publisher.muted = frozenset(link for link in detours if link is not None)
     return CHECK_S
 
 
@@ -107,11 +98,6 @@ def _may_proceed(ctx: context.RequestContext, server: names.ServerId, progress: 
             progress.detail = f"gets Tiercast {version} {awaited or 'separately'}"
         return not awaited
     return False
-
-
-def _is_due(ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress) -> bool:
-    is_out_of_reach = progress.state == upgrades.FAILED and _outdated_relay_link(ctx, server) is not None
-    return ctx.clock.monotonic() >= progress.due and not is_out_of_reach
 
 
 def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
@@ -134,35 +120,6 @@ def _describe_wait(ctx: context.RequestContext, server: names.ServerId) -> str:
     return "once the rollout continues" if hold.halts(server) and not restarts.overrides_halt(owed) else ""
 
 
-def _outdated_relay_link(ctx: context.RequestContext, server: names.ServerId) -> names.LinkId | None:
-    """Return the connection that leads to a server, if it belongs to a relay that cannot pass an interim
-    revision on.
-    """
-    link = ctx.master.route_to(server)
-    child = None if link is None else ctx.master.publisher.children.get(link)
-    is_relay = child is not None and child.hello.kind is messages.ChildKind.IC
-    return link if child is not None and is_relay and child.hello.max_protocol < operations.INTERIM.since else None
-
-
-def _silenced_relay_link(
-    ctx: context.RequestContext, server: names.ServerId, progress: _ServerUpgradeProgress
-) -> names.LinkId | None:
-    """Return the connection of the relay that gets no heartbeats at present because of this server, if there is one."""
-    link, now = _outdated_relay_link(ctx, server), ctx.clock.monotonic()
-    if link is None or progress.is_settled:
-        return None
-    if progress.detour_since is None or now > progress.detour_since + CYCLE_S:
-        progress.detour_since = now
-    if now < progress.detour_since + MUTED_S:
-        return link
-    progress.state = upgrades.FAILED
-    progress.detail = (
-        "it does not reach the coordinator, and its site relay is too old to pass the release on; upgrade the "
-        f"relay's server, or {BY_HAND}"
-    )
-    return None
-
-
 async def _send_interim_revision(
     ctx: context.RequestContext,
     server: names.ServerId,
@@ -174,7 +131,7 @@ async def _send_interim_revision(
     version = release_labels.version(progress.release)
     if document is None:
         progress.state, progress.is_settled = upgrades.FAILED, True
-        progress.detail = f"the history no longer has the revision that it runs; {BY_HAND}"
+        progress.detail = f"the history no longer has the revision that it runs; {versions.BY_HAND}"
         return
     if document.digest == status.digest:
         progress.state, progress.is_settled = upgrades.UPGRADING, True
@@ -184,12 +141,12 @@ async def _send_interim_revision(
         )
         return
     content, link = ctx.state.content, ctx.master.route_to(server)
-    if link is None or content.target is None or _outdated_relay_link(ctx, server) is not None:
+    if link is None or content.target is None:
         return
     progress.attempts += 1
     progress.due = ctx.clock.monotonic() + (AGAIN_S if progress.attempts < ATTEMPTS else CYCLE_S)
     if progress.attempts >= ATTEMPTS:
-        progress.state, progress.detail = upgrades.FAILED, f"it has not accepted the release; {BY_HAND}"
+        progress.state, progress.detail = upgrades.FAILED, f"it has not accepted the release; {versions.BY_HAND}"
     own = content.admissions[server].content
     delivery = interim.sign_delivery(ctx.signer, content.target.content, own, document, ctx.state.records.keys())
     if frames := ctx.master.publisher.deliver(delivery):

@@ -17,7 +17,7 @@ from coordinator.mic.request import context, rollout_history
 from coordinator.mic.state import kept_events, keys, records
 from coordinator.mic.views import event_applications, events, past_events
 from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages, versions
+from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tiercast.common import limits, wording
 
@@ -80,19 +80,16 @@ def take_snapshot(
 ) -> dict[str, records.LastKnownSiteState]:
     """Return the current state of all servers, grouped by the store key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
-    # the next MIC may run an older program, until the store has risen to a level that it cannot open
-    protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
     remember = ctx.convergence.state_to_store
     nothing_owed = names.RolloutId("")
     seen_of = convergence.Seen
-    restated, result = versions.needs_ack_translation(protocol), dict[str, records.LastKnownSiteState]()
+    result = dict[str, records.LastKnownSiteState]()
     for site, servers in (places or ServersBySite()).sites(ctx).items():
         rows: dict[names.ServerId, convergence.Seen] = {}
         for server, facts in servers:
             ack = facts.ack
             if (  # as most; the result is that of the other branch
-                not restated
-                and facts.done
+                facts.done
                 and facts.links
                 and ack is not None
                 and not (ack.code or ack.detail or ack.roles or ack.applications)
@@ -101,7 +98,7 @@ def take_snapshot(
                 continue
             if ack is not None and (report := facts.report) and report is not ack and not report.roles:
                 ack = msgspec.structs.replace(ack, level=report.level)  # the next leader needs it too
-            ack = _shorten_ack(ack, protocol)
+            ack = _shorten_ack(ack)
             last = wall if facts.links else wall - max(0.0, now - facts.since)
             seen = remember(server, ack, last)
             if ack is not None or seen != convergence.Seen(None, last):
@@ -128,10 +125,9 @@ def _shrink_to_value_limit(whole: records.LastKnownSiteState) -> tuple[records.L
     return part, records.encode(part)
 
 
-def _shorten_ack(ack: messages.AckState | None, protocol: int) -> messages.AckState | None:
+def _shorten_ack(ack: messages.AckState | None) -> messages.AckState | None:
     if ack is None:
         return None
-    ack = versions.translate_ack(ack, protocol)
     if ack.applications:
         ack = msgspec.structs.replace(ack, applications=tuple(map(_shortened, ack.applications)))
     return _shortened(ack) if ack.roles or ack.code or ack.detail else ack

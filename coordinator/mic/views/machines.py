@@ -46,9 +46,7 @@ async def reconcile(ctx: context.RequestContext) -> float:
     connections = {
         server: (ack.epoch.boot, tuple(facts.links))
         for server in observed.targets
-        if (facts := observed.facts[server]).links
-        and (ack := facts.ack)
-        and ack.max_protocol >= operations.MACHINE.since
+        if (facts := observed.facts[server]).links and (ack := facts.ack)
     }
     table.record_full_disks({one for one in connections if (ack := observed.facts[one].ack) and ack.full_disk})
     due = list(itertools.islice((one for one in connections if table.is_due(one, connections[one], now)), AT_ONCE))

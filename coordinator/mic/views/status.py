@@ -569,9 +569,8 @@ async def describe(ctx: context.RequestContext, _caller: context.Caller, request
     is_current = by_id is not None and by_id.content.state is not objects.AdmissionState.EXPELLED
     name = by_id.content.name if by_id is not None and is_current else names.ServerName(request.server)
     summary, server = _find_server_view(ctx, name)
-    max_protocol = ack.max_protocol if (ack := ctx.servers.ack(server)) else 0
     address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
-    if not isinstance(status, server_requests.Failure) and max_protocol >= operations.MACHINE.since:
+    if not isinstance(status, server_requests.Failure):
         await machines.refresh(ctx, (server,), MACHINE_S)
     summary = msgspec.structs.replace(summary, machine=machines.last_known(ctx, server) or msgspec.UNSET)
     in_store = untaken.untaken_backlog(ctx, name) or msgspec.UNSET

@@ -41,9 +41,7 @@ class DialledPeer(msgspec.Struct, frozen=True):
 
 
 def hello(me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.AckState | None) -> messages.Hello:
-    """Build the first frame that a child sends to a parent. The frame uses the oldest protocol version, because the
-    parent's version is not known yet.
-    """
+    """Build the first frame that a child sends to a parent."""
     own = content.admissions.get(me.server_id)
     admission = b"" if own is None or me.kind is messages.ChildKind.NODE else own.raw
     hello = messages.Hello(
@@ -60,9 +58,6 @@ def hello(me: ChildIdentity, boot: int, content: mirror.Content, ack: messages.A
         program=program.VERSION,
         claim=me.claim(),
     )
-    spoken = versions.translate_frame(hello, versions.OLDEST)
-    assert isinstance(spoken, messages.Hello)
-    hello, ack = spoken, spoken.ack
     if ack is None or len(wire.encode(hello)) <= limits.FRAME_BYTES_UNAUTHENTICATED:
         return hello
     # The complete ack follows after the welcome.

@@ -27,7 +27,7 @@ from coordinator.config import site_heartbeat
 from coordinator.propagation import store_signs
 from coordinator.propagation.child import freshness, handshake, object_verifier, parent_search, referrals
 from coordinator.propagation.parent import seniority
-from coordinator.propagation.protocol import events, messages, objects, versions
+from coordinator.propagation.protocol import events, messages, objects
 from tiercast import errors
 from tiercast.common import limits, redaction
 
@@ -110,7 +110,6 @@ class Subscriber:
         self.boot = boot
         self.ack: messages.AckState | None = None
         self.acked = 0
-        self.protocol = 0
         """The protocol version of the current connection, or of the last one."""
         self.turned_away = ""
         """Why the last parent denied the connection. It is cleared when the child connects."""
@@ -461,10 +460,10 @@ class Subscriber:
 
     def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._close_previous(self._search.on_welcome(attempt, now))
-        self.turned_away, self.protocol = "", versions.negotiate(frame.max_protocol)
+        self.turned_away = ""
         self._unreported_freshness = list(self.freshness.seen.signed_heartbeats)
         documents = self.me.kind in messages.PEOPLE
-        authenticated = events.Authenticated(attempt.link, documents, self.protocol)
+        authenticated = events.Authenticated(attempt.link, documents)
         outputs += [authenticated, ParentConnected(attempt.link, attempt.parent)]
         if frame.trust:
             outputs += self.verifier.on_offer(attempt.link, messages.Offer((frame.trust,), None))

@@ -148,6 +148,7 @@ class ChildRefused(msgspec.Struct, frozen=True):
     peer: names.ServerId
     kind: messages.ChildKind
     reason: str
+    is_too_old: bool = False
 
 
 class ChildAck(msgspec.Struct, frozen=True):

@@ -21,8 +21,6 @@ from coordinator.propagation.protocol import messages, objects
 from tiercast.common import limits
 
 ACTIVE_S = 10.0
-PROTOCOL = 4
-"""The first protocol version in which a site relay adopts the heartbeat interval that the coordinator announces."""
 
 
 class _AnnouncedInterval(msgspec.Struct, frozen=True):
@@ -76,7 +74,7 @@ class HeartbeatSchedule:
         return beats
 
     def _desired_interval_s(self, child: children.Child, now: float) -> int:
-        follows = child.hello.kind is messages.ChildKind.IC and child.hello.max_protocol >= PROTOCOL
+        follows = child.hello.kind is messages.ChildKind.IC
         is_idle = now >= self._active_until and not child.missing
         return self.intervals_s.get(child.admit.server, 0) if follows and is_idle else 0
 

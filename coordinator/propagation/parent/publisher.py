@@ -122,8 +122,6 @@ class Publisher:
         self._served_early: set[names.LinkId] = set()
         self.metered = metered_sites.HeartbeatSchedule()
         self.fresh = b""
-        self.muted: frozenset[names.LinkId] = frozenset()
-        """The connections on which heartbeats omit the coordinator's signed heartbeat."""
         self._referrals: tuple[objects.ParentAddress, ...] = ()
         self.excerpt_for: Callable[[Child], bytes | None] | None = None
         """In a server agent, returns the excerpt that a worker process gets instead of the document, if any."""
@@ -299,8 +297,7 @@ class Publisher:
                 child.copy = None
                 outputs.append(ChildRemarked(child.link))
         for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
-            fresh = b"" if child.link in self.muted else self.fresh
-            beat = messages.Heartbeat(fresh, missing_objects.permitted_numbers(self.content, child), interval_s)
+            beat = messages.Heartbeat(self.fresh, missing_objects.permitted_numbers(self.content, child), interval_s)
             outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = (now // limits.HEARTBEAT_S + 1) * limits.HEARTBEAT_S  # see `host.ticks`
@@ -318,7 +315,7 @@ class Publisher:
 
     def send_heartbeat_early(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
         """Send a child its next heartbeat now, if that is almost due, for a packet that is being sent anyway."""
-        if not self._beat_at - EARLY_S <= now < self._beat_at or link in self._served_early or link in self.muted:
+        if not self._beat_at - EARLY_S <= now < self._beat_at or link in self._served_early:
             return ()
         child = self.children[link]
         groups = missing_objects.heartbeat_groups(self.content_for(child.hello), self.metered.others([child]))
@@ -330,16 +327,9 @@ class Publisher:
         due = self.metered.others(self.children.values())
         if served := self._served_early:
             due, self._served_early = [child for child in due if child.link not in served], set()
-        parts = [(self.fresh, due)]
-        if self.muted:
-            parts = [
-                (self.fresh, [child for child in due if child.link not in self.muted]),
-                (b"", [child for child in due if child.link in self.muted]),
-            ]
         return [
-            events.Send(tuple(links), messages.Heartbeat(fresh, numbers, 0))
-            for fresh, part in parts
-            for content, group in self._group_children_by_content(part)
+            events.Send(tuple(links), messages.Heartbeat(self.fresh, numbers, 0))
+            for content, group in self._group_children_by_content(due)
             for numbers, links in missing_objects.heartbeat_groups(content, group).items()
         ]
 
@@ -354,7 +344,7 @@ class Publisher:
             bye = messages.Bye(verdict.reason, verdict.retry_after_s)
             fields = {"peer": peer, "kind": frame.kind.value, "reason": verdict.reason}
             note = events.LogEntry(events.Severity.INFO, "denied a connection from a child", fields)
-            child_refused = ChildRefused(peer, frame.kind, verdict.reason)
+            child_refused = ChildRefused(peer, frame.kind, verdict.reason, versions.is_too_old(frame))
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
         if (older := self._by_identity.get(_identity(peer, frame))) is not None:
@@ -380,8 +370,7 @@ class Publisher:
         items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
         fresh = self.fresh if verdict.scope is Scope.SERVER else None
         welcome = messages.Welcome(messages.GREETING, *items, self._referrals, fresh)
-        documents, protocol = frame.kind in messages.PEOPLE, versions.negotiate(frame.max_protocol)
-        authenticated = events.Authenticated(link, documents, protocol)
+        authenticated = events.Authenticated(link, frame.kind in messages.PEOPLE)
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
 

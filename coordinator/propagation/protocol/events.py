@@ -160,10 +160,6 @@ class Authenticated(msgspec.Struct, frozen=True):
     """Whether the connection carries whole documents, as it does between the coordinator and a web role or a
     domain centre.
     """
-    protocol: int = messages.PROTOCOL
-    """The negotiated protocol version. The version is unknown until the peer's `Hello` or `Welcome` has arrived, so
-    only the frames of that handshake are sent before then.
-    """
 
 
 class Close(msgspec.Struct, frozen=True):

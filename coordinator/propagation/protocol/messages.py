@@ -15,13 +15,9 @@ from coordinator import names, program
 from coordinator.propagation.protocol import objects
 
 PROTOCOL = 14
-"""The newest protocol version that this release supports. A connection uses the lower of the versions that its two
-ends support. The module `versions` describes the differences.
-"""
+"""The newest protocol version that this release supports. See also `versions.OLDEST`."""
 GREETING = 1
-"""The value of the `protocol` field in every `Hello` and `Welcome`. The value stays fixed, because a peer with
-protocol 1 rejects values above 2.
-"""
+"""The value of the `protocol` field in every `Hello` and `Welcome`. The field `max_protocol` has the version."""
 
 
 class Level(enum.IntEnum):
@@ -169,9 +165,9 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     serves: bool = False
     """Whether the role is healthy with earlier parameters, because the desired ones have failed or are incomplete."""
     outage: str = ""
-    """Why the role has not served for several seconds, or an empty string. It is omitted before protocol 7."""
+    """Why the role has not served for several seconds, or an empty string."""
     program: HealthyProgram | None = None
-    """Set for a healthy role of the type `process`, for the list of services. It is omitted before protocol 8."""
+    """Set for a healthy role of the type `process`, for the list of services."""
 
 
 class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -228,7 +224,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     issuer: str = ""
     """The CA that issued the server's certificate (`signing.ca_short_id`)."""
     program: str = ""
-    """The sender's Tiercast version. It is empty if the sender uses protocol 1."""
+    """The sender's Tiercast version."""
     max_protocol: int = 1
     """The newest protocol version that the sender supports. The version also determines which keys of the
     configuration document the sender can read.
@@ -240,20 +236,16 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     awaited_revision: int = 0
     """The revision that the server is waiting to start, or 0. The rest of the ack describes the running revision."""
     wait_reason: str = ""
-    """Why that revision has not started (`restarts.Reason`). Agents and relays before protocol 6 omit both fields, so
-    read them with `restarts.awaited_revision` and `restarts.wait_reason`.
-    """
+    """Why that revision has not started (`restarts.Reason`)."""
     masked_code: str | None = None
-    """The code that a waiting server would report if `code` did not name the wait. Agents and relays before protocol 7
-    omit the field, so read it with `underlying_state_code`.
-    """
+    """The code that a waiting server would report if `code` did not name the wait."""
     applications: tuple[ApplicationAck, ...] = ()
     """The state of each application, unless all are in the same state. The other fields then summarise these parts;
     see `by_application`.
     """
     full_disk: str = ""
     """The mount point of a disk that rejects the server's writes. It is not a `code`, because a role's code would hide
-    it, and because it must not affect a rollout. Agents and relays before 0.9.0 omit the field.
+    it, and because it must not affect a rollout.
     """
 
     def for_sending(self, epoch: names.Epoch) -> "AckState":
@@ -261,22 +253,9 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return msgspec.structs.replace(self, epoch=epoch, program=program.VERSION, max_protocol=PROTOCOL)
 
 
-_WARNINGS_OF_PROTOCOL_6 = {
-    "the server's certificate has expired": EXPIRED,
-    "the server's parent sends objects": REFUSES,
-    "the server has received no recent heartbeat": STALE,
-    "the server's clock is": CLOCK,
-}
-"""How releases up to 0.5.0 begin the detail of a waiting server that has a warning. They send no code for it."""
-
-
 def underlying_state_code(ack: AckState) -> str:
     """Return the code that describes a server's state, even if the server is waiting to start a revision."""
-    if ack.code not in DEFERRING:
-        return ack.code
-    if ack.masked_code is not None:
-        return ack.masked_code
-    return next((code for text, code in _WARNINGS_OF_PROTOCOL_6.items() if ack.detail.startswith(text)), "")
+    return (ack.masked_code or "") if ack.code in DEFERRING else ack.code
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -380,8 +359,7 @@ class Welcome(Frame, frozen=True, tag=2):
     """
     fresh: bytes | None = None
     """The newest coordinator heartbeat that the parent has, from which a server sees whether the parent still reaches
-    the coordinator. It is empty if the parent has none, and None if the parent uses a protocol before 5 or the child
-    is not an assigned server.
+    the coordinator. It is empty if the parent has none, and None if the child is not an assigned server.
     """
 
 
@@ -449,7 +427,7 @@ class Rollup(Frame, frozen=True, tag=7):
     full: bool
     rows: tuple[Row, ...]
     groups: tuple[Group, ...] = ()
-    """The states of further servers in a compact form, which is available from protocol 3."""
+    """The states of further servers in a compact form."""
     claims: dict[names.ServerId, Claim] = {}
     """The machines of the listed servers that have just connected, or of all connected ones in a full report."""
 

@@ -100,22 +100,17 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[names.ServerId, ...] = ()
     """The individual servers that must not start the pending revision yet."""
     for_replicas: bool = False
-    """Whether the servers only wait for other replicas. If so, a server that has lost contact with the coordinator
-    relies on its site relay's permit instead.
-    """
+    """Marks a stored hold that only made servers wait for other replicas. Such a hold is ignored."""
     ranges: bytes = b""
-    """If set, `everyone` means only the servers in these `id_ranges`. Agents of 0.6.0 and before ignore the field."""
+    """If set, `everyone` means only the servers in these `id_ranges`."""
 
     @classmethod
-    def select(cls, servers: Collection[names.ServerId], reads_ranges: Mapping[names.ServerId, bool]) -> "HeldServers":
-        """Return a hold for these servers. `reads_ranges` has all servers of the system. A server that cannot read the
-        ranges of a large hold obeys that hold in any case, so the result includes the server.
-        """
+    def select(cls, servers: Collection[names.ServerId], known: Collection[names.ServerId]) -> "HeldServers":
+        """Return a hold for these servers. `known` has all servers of the system."""
         if len(servers) <= limits.EARLY_SERVERS:
             return cls(servers=tuple(sorted(servers)))
-        held = {*servers, *(server for server, is_read in reads_ranges.items() if not is_read)}
-        is_total = held.issuperset(reads_ranges)
-        return cls(everyone=True, ranges=b"" if is_total else id_ranges.encode(held, reads_ranges))
+        held = set(servers)
+        return cls(everyone=True, ranges=b"" if held.issuperset(known) else id_ranges.encode(held, known))
 
     @property
     def is_held_by_halted_rollout(self) -> bool:
@@ -213,10 +208,10 @@ class RestartPolicy(msgspec.Struct, frozen=True, array_like=True):
     frozen: tuple[Freeze, ...] = ()
     cleared: tuple[names.ServerId, ...] | None = None
     """The servers whose turn has come according to the coordinator, because their site cannot see that. The value is
-    None if a coordinator before protocol 6 signed the target.
+    None if the coordinator has not evaluated the turns.
     """
     queued_ranges: bytes = b""
-    """All queued servers as `id_ranges`, if there are too many for `queued`. That list then serves older agents."""
+    """All queued servers as `id_ranges`, if there are too many for `queued`."""
     uninstalled: tuple[names.ServerName, ...] = ()
     """The servers that have never connected. Their replicas do not count when the servers work out their turns."""
     uninstalled_ranges: bytes = b""

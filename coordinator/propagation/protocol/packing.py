@@ -4,8 +4,7 @@ A relay's report consists mostly of the IDs of the site's servers, which repeat 
 heartbeats also repeat much of their predecessors. To exploit the repetition, all compressed (packed) frames in one
 direction of a connection form one deflate stream.
 
-The payload of a packed frame is the byte `MARK`, followed by the stream's output up to a flush. Packed frames are
-sent only to peers with protocol 4 or newer.
+The payload of a packed frame is the byte `MARK`, followed by the stream's output up to a flush.
 """
 
 import zlib

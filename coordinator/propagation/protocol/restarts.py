@@ -14,7 +14,6 @@ An urgent change does not wait for a later one. The server starts the urgent cha
 import enum
 import functools
 import itertools
-import re
 import zlib
 from collections.abc import Collection, Iterable, Sequence
 
@@ -59,12 +58,6 @@ class Reason(enum.StrEnum):
 
 
 _REASONS = {reason.value: reason for reason in Reason}
-_OLDER_WORDING = {
-    "waiting for the end of the freeze": Reason.FREEZE,
-    "waiting for the download of": Reason.DOWNLOAD,
-    "the coordinator holds this server back": Reason.ROLLOUT,
-    POSTPONES: Reason.BUSY,
-}
 
 
 def combine_conditions(changes: Iterable[objects.RestartConditions]) -> objects.RestartConditions | None:
@@ -218,26 +211,18 @@ def frozen_until(restart_policy: objects.RestartPolicy, owed: objects.RestartCon
 
 
 def awaited_revision(ack: messages.AckState) -> int:
-    """Return the revision that a server is waiting to start, or 0. If the agent or its relay is too old to send the
-    field, the number comes from the ack's message.
-    """
-    if ack.code not in messages.DEFERRING:
-        return 0
-    return ack.awaited_revision or int(["0", *re.findall(r"revision ([0-9]{1,18})", ack.detail)][-1])
+    """Return the revision that a server is waiting to start, or 0."""
+    return ack.awaited_revision if ack.code in messages.DEFERRING else 0
 
 
 def wait_reason(ack: messages.AckState) -> Reason | None:
-    """Return why a server is waiting to start a revision, or None if it is not waiting. If the agent or its relay is
-    too old to send the field, the reason comes from the ack's code and message.
+    """Return why a server is waiting to start a revision, or None if it is not waiting. The ack's code stands in for a
+    reason that this version does not know.
     """
     if ack.code not in messages.DEFERRING:
         return None
-    if ack.wait_reason in _REASONS:
-        return _REASONS[ack.wait_reason]
-    if ack.code == messages.REPLICAS_DOWN:
-        return Reason.KEEP
-    worded = (reason for words, reason in _OLDER_WORDING.items() if words in ack.detail)
-    return next(worded, Reason.WINDOW if ack.code == messages.WINDOW_CLOSED else Reason.TURN)
+    by_code = {messages.REPLICAS_DOWN: Reason.KEEP, messages.WINDOW_CLOSED: Reason.WINDOW}
+    return _REASONS.get(ack.wait_reason) or by_code.get(ack.code, Reason.TURN)
 
 
 def is_postponed_by_program(ack: messages.AckState) -> bool:

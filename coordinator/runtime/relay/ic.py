@@ -136,7 +136,6 @@ class IcRole:
             self._local_state,
             self._content,
             lambda: self._params,
-            lambda: self._machine.subscriber,
         )
         self._etcd.on_socket_problem = self._listeners.set_socket_problem
         self._context.background(functools.partial(self._etcd.run, self._keys, self._upward, port))

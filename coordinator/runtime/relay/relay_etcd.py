@@ -15,8 +15,7 @@ import anyio
 from coordinator import role
 from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
-from coordinator.propagation import mirror, site_reader
-from coordinator.propagation.child import subscriber
+from coordinator.propagation import mirror
 from coordinator.propagation.keys import grants
 from coordinator.runtime import server_state
 from coordinator.runtime.relay import port_usage, relay_keys
@@ -26,7 +25,7 @@ from tiercast import errors
 from tiercast.common import endpoints, settings
 
 if TYPE_CHECKING:
-    from coordinator.api.etcd import forwarded_writes, listener
+    from coordinator.api.etcd import listener
 
 RETRY_S = 1.0
 RENEWAL_CHECK_S = 5.0
@@ -41,9 +40,7 @@ class RelayEtcd:
         local_state: server_state.ServerState,
         content: Callable[[], mirror.Content],
         params: Callable[[], core_params.IcParams],
-        uplink: Callable[[], subscriber.Subscriber],
     ) -> None:
-        self._uplink = uplink
         self._context, self._local_state, self._content, self._params = context, local_state, content, params
         self._pair: ws_certificate.CertKeyPair | None = None
         self._usage: port_usage.PortUsage | None = None
@@ -90,8 +87,8 @@ class RelayEtcd:
         )
         surroundings = replica_port.RelayCallbacks(
             functools.partial(self._authorize, keys),
-            forwarded_writes.Forwarder(upward, self._leader, functools.partial(self._tls, as_client=True)),
-            functools.partial(self._tls, as_client=False),
+            forwarded_writes.Forwarder(upward),
+            self._tls,
         )
         own = endpoints.Endpoint(self._context.dns_name or self._context.address, port)
         server = replica_port.Port(reads, surroundings, own)
@@ -131,22 +128,11 @@ class RelayEtcd:
         if self._pair is None or not had_none:
             await anyio.sleep(pause_s)
 
-    def _tls(self, *, as_client: bool) -> "listener.Tls":
+    def _tls(self) -> "listener.Tls":
         from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra
 
         assert self._pair is not None
-        own = self._local_state.own
-        pair = (own.identity.cert_pem, own.identity.key_pem) if as_client else (self._pair.certificate, self._pair.key)
-        return listener.Tls(*pair, b"".join(own.roots))
-
-    def _leader(self) -> "forwarded_writes.UpstreamCoordinator | None":
-        from coordinator.api.etcd import forwarded_writes  # noqa: PLC0415 gRPC is an extra
-
-        view, uplink = self._context.view(), self._uplink()
-        if uplink.parent is None:
-            return None
-        served = etcd_relay.etcd_endpoints(site_reader.read(view.body, self._context.server)) if view.body else {}
-        return forwarded_writes.UpstreamCoordinator(uplink.protocol, served.get(uplink.parent.server))
+        return listener.Tls(self._pair.certificate, self._pair.key, b"".join(self._local_state.own.roots))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:
         """Accept a client of the etcd port if it is a server of this site or has a valid token that `etcd_tokens`

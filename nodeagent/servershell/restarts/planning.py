@@ -147,9 +147,7 @@ def schedule(
         pointer.revision,
         owed.period,
         facts.zone,
-        is_held=facts.is_halted
-        or is_queued
-        or _is_held_for_replicas(restart_policy.hold, owed, own, is_cut_off=is_cut_off),
+        is_held=facts.is_halted or is_queued,
         server=own.name,
         is_queued=is_queued and not facts.is_halted,
         lacks=next(needs.items(wanted, own.name).describe_missing(stock), "")
@@ -268,14 +266,6 @@ def _peers(
         for other, listed in roles.items()
         if (place := topology.placement_of(switch.current.document, other)) is not None
     )
-
-
-def _is_held_for_replicas(
-    hold: objects.HeldServers, owed: objects.RestartConditions, own: objects.Admission, *, is_cut_off: bool
-) -> bool:
-    """Return whether the hold stands in for the queue, which agents of release 0.3.0 cannot read."""
-    is_listed = hold.for_replicas and (hold.everyone or own.server_id in hold.servers)
-    return is_listed and not (is_cut_off or restarts.overrides_halt(owed))
 
 
 def _has_second_instance(expanded: expansion.Expanded, role: names.RoleName) -> bool:

@@ -16,9 +16,9 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import names
+from coordinator import features, names, program
 from coordinator.config import expansion, model, release_labels, topology
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, versions
 from nodeagent.servershell.workers import node, node_refresh
 from tiercast.common import limits
 
@@ -75,11 +75,14 @@ class Progress(msgspec.Struct, frozen=True):
     """Why the wanted version cannot be downloaded or installed."""
 
     def desired_version(self, expanded: expansion.Expanded | None) -> str:
-        """Return the version for the revision that the server runs."""
+        """Return the version for the revision that the server runs. A server that was upgraded by hand may still run a
+        revision whose release is too old to connect, and ignores that release.
+        """
         if expanded is None:
             return self.state.current
         labelled = release_labels.version(release_labels.current(expanded.document))
-        return labelled or self.installed or self.state.current
+        is_usable = program.sort_key(labelled) >= program.sort_key(features.release(versions.OLDEST))
+        return labelled if is_usable else self.installed or self.state.current
 
 
 def adjust_ack(

@@ -2,7 +2,7 @@
 
 from coordinator import names
 from coordinator.config import core_params, document_keys, excerpts, expansion, model
-from coordinator.propagation.protocol import messages, objects, versions
+from coordinator.propagation.protocol import messages, objects
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import site_documents
 from tiercast.common import limits
@@ -22,11 +22,9 @@ class Excerpts:
 
     def for_worker(self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello) -> bytes | None:
         """Return the encoded excerpt for a worker process, or None if the process must get the whole document. That
-        is the case if it has a coordinator or a web role, if it runs an older release, or if the excerpt does not fit
+        is the case if it has a coordinator or a web role, or if the excerpt does not fit
         into a frame.
         """
-        if hello.max_protocol < versions.first_protocol_with("frame", messages.Excerpt.__name__):
-            return None
         site, node = self.for_site(digest, own), self._documents.node(digest, own, hello.name)
         core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)
         if site is None or node is None or core_params.MIC in core_types or core_params.WS in core_types:

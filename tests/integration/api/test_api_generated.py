@@ -27,7 +27,7 @@ from coordinator.mic.backup import export
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world, openapi_requests
 from tiercast.api import base, routes
-from tiercast.common import clock, limits
+from tiercast.common import clock
 
 pytestmark = pytest.mark.integration
 
@@ -41,7 +41,7 @@ LIBRARY = frozenset({404, 405, 413})
 class Link:
     """The link of WS to MIC, without a link."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self, served: service.Mic) -> None:
         self._served = served

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 import yarl
 
-from coordinator.api.http import connections, server
+from coordinator.api.http import connections, forwarding, server
 from coordinator.api.responses import problems
 from coordinator.host import metrics
 from coordinator.runtime.roles import ws
@@ -374,7 +374,7 @@ async def test_long_polls_never_occupy_the_whole_connection() -> None:
 async def test_long_polls_have_their_own_connections_and_one_token_leaves_room_for_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(limits, "ASKS_WAITING", 4)
+    monkeypatch.setattr(forwarding, "UNSHARED", 4)
     monkeypatch.setattr(connections, "CONNECTIONS", 3)
     mic, statuses, path = Waiting(), [], "/api/admin/v1/kv/watch?key=a&wait=20s"
     async with serving(mic) as client:
@@ -388,17 +388,6 @@ async def test_long_polls_have_their_own_connections_and_one_token_leaves_room_f
             tasks.start_soon(lambda: client.get(path, headers={"Authorization": BEARER["Authorization"] + "2"}))
             await mic.until(27)
             tasks.cancel_scope.cancel()
-
-
-async def test_a_watch_may_be_retried_while_the_coordinator_is_older_or_not_yet_connected() -> None:
-    mic, statuses, path = Waiting(), [], "/api/admin/v1/kv/watch?key=a&wait=20s"
-    async with serving(mic) as client, anyio.create_task_group() as tasks:
-        for _ in range(mic.may_wait):
-            tasks.start_soon(get_status, client, path, [])
-        await mic.until(mic.may_wait)
-        await get_status(client, path, statuses)
-        tasks.cancel_scope.cancel()
-    assert statuses == [429]
 
 
 async def test_a_web_role_reports_that_its_long_polls_are_near_their_limit(

@@ -17,7 +17,7 @@ from tests.support import conditions, fake_mic
 from tiercast import errors
 from tiercast.api import base as apitypes_base
 from tiercast.api import routes, views
-from tiercast.common import clock, limits
+from tiercast.common import clock
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -35,7 +35,7 @@ def bearer(token: str = "viewer") -> dict[str, str]:
 class Mic:
     """Keeps a journal, and counts the requests that it receives."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self) -> None:
         self.term = 1

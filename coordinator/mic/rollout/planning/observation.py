@@ -14,7 +14,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import admin_endpoints as migration_admin_endpoints
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context, tracks
-from coordinator.mic.restarts import pending, server_lists
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue, withdrawn_changes
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.rollout.tracks import scopes
@@ -90,7 +90,7 @@ class Observer:
             hold=None if restart_policy is None else restart_policy.hold,
             owed_hold=owed_releases.required_hold(ctx, ctx.state),
             narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
-            reads_ranges=server_lists.range_support(ctx) if record.is_halted and record.finishes_begun_sites else {},
+            all_servers=frozenset(ctx.convergence.targets if record.is_halted and record.finishes_begun_sites else ()),
         )
         if not ctx.settled:
             return observed
@@ -150,7 +150,6 @@ class Observer:
                 _replicas_to_stop(record.restarts.get(server, ()), ready.get(entry.name, ())),
                 _has_started(facts, record),
                 restart_policy is not None and restart_policy.is_queued(server),
-                facts.ack is not None and facts.ack.max_protocol < restart_queue.QUEUED_SINCE,
                 _wait_code(ctx, server, facts.ack),
             )
         earlier = tuple(sorted(attribution.already_failing))

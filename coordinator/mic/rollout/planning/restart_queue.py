@@ -23,9 +23,7 @@ from coordinator.propagation.protocol import activity, id_ranges, messages, obje
 from tiercast.common import limits
 
 SKEW_S = 60.0  # a server whose window opens this soon may already be restarting by its own clock
-QUEUED_SINCE, CLEARED_SINCE = 5, 6  # the first protocols in which agents read these lists
 DOCUMENTS_KEPT = 4  # the servers that restart at one time run few different revisions
-_UNQUEUED = "its restart may ignore --keep, because too many older agents are waiting"
 _MISCOUNTED = "--keep may count replicas on servers that were never installed, because there are too many of those"
 
 _Reason = restart_gate.Reason
@@ -101,19 +99,11 @@ def _with_uninstalled(
 def _with_queue(
     ctx: context.RequestContext, restart_policy: objects.RestartPolicy, queued: Sequence[names.ServerId]
 ) -> objects.RestartPolicy:
-    """Write the queue into a restart policy. Of a long queue, only the servers that cannot read ranges are listed."""
+    """Write the queue into a restart policy. A long queue becomes `id_ranges`."""
     if len(queued) <= limits.EARLY_SERVERS:
         return msgspec.structs.replace(restart_policy, queued=tuple(queued), queued_ranges=b"")
-    reads_ranges = server_lists.range_support(ctx)
-    older = [server for server in queued if not reads_ranges.get(server)]
-    listed = server_lists.fitting_prefix(ctx, older)
-    ctx.rollout_progress.replica_notes = {
-        **ctx.rollout_progress.replica_notes,
-        **dict.fromkeys(older[len(listed) :], _UNQUEUED),
-    }
-    return msgspec.structs.replace(
-        restart_policy, queued=tuple(listed), queued_ranges=id_ranges.encode(queued, reads_ranges)
-    )
+    ranges = id_ranges.encode(queued, ctx.convergence.targets)
+    return msgspec.structs.replace(restart_policy, queued=(), queued_ranges=ranges)
 
 
 def _relevant_freezes(freezes: Iterable[records.Hold], owing: Collection[names.SiteName]) -> tuple[objects.Freeze, ...]:
@@ -293,7 +283,6 @@ class _SchedulingPass:
         granted = self._due.difference(queued)
         cleared = granted.intersection(self._restart_policy.cleared or ())
         asking = [one for one in granted - cleared if self._reasons[one] in {_Reason.TURN, _Reason.KEEP}]
-        asking = [one for one in asking if self._acks[one].max_protocol >= CLEARED_SINCE]
         if not asking:
             return cleared
         wall = self._ctx.clock.wall()
@@ -346,13 +335,12 @@ def _degraded_sites(view: convergence.Convergence) -> set[str]:
 
 
 def _sites_relay_cannot_see(view: convergence.Convergence, expanded: expansion.Expanded) -> set[str]:
-    """Return the sites whose servers are not all connected through the same relay, or that run an older release."""
+    """Return the sites whose servers are not all connected through the same relay."""
     links: dict[str, set[names.LinkId]] = {}
     unseen = set[str]()
     for server, entry in view.targets.items():
         facts = view.facts[server]
-        is_older = facts.ack is not None and facts.ack.max_protocol < QUEUED_SINCE
-        if is_older or (entry.site not in links and not topology.site_relays(expanded, entry.name)):
+        if entry.site not in links and not topology.site_relays(expanded, entry.name):
             unseen.add(entry.site)
         links.setdefault(entry.site, set()).update(facts.links)
     return unseen | {site for site, used in links.items() if len(used) > 1}

@@ -64,8 +64,6 @@ class Server(msgspec.Struct, frozen=True):
     """Whether the server has reported that it runs the new revision."""
     is_queued: bool = False
     """Whether the server has the revision, and `restart_queue` makes it wait for other replicas."""
-    needs_hold: bool = False
-    """Whether its agent is too old to read the queue, so that only a hold makes it wait."""
     code: str = ""
     """The code in the server's ack, which explains why a waiting server has not started the new revision."""
 
@@ -168,7 +166,7 @@ class Observed(msgspec.Struct, frozen=True):
     """The current value for `Record.already_failing`, or None if the servers have not been observed."""
     narrowed_hold: objects.HeldServers | None = None
     """The servers that a halted rollout holds while a change that has passed it waits for a window."""
-    reads_ranges: Mapping[names.ServerId, bool] = {}
+    all_servers: frozenset[names.ServerId] = frozenset()
     """The argument of `HeldServers.select`, which only a halted rollout that finishes its sites needs."""
 
 
@@ -233,7 +231,7 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
 
     Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
     held back during a pause, after a failure and during a freeze. However, some paused rollouts may finish the
-    sites that they have begun. At other times, only the queued servers that run release 0.3.0 are held back.
+    sites that they have begun.
     """
     if observed.narrowed_hold is not None:
         return observed.narrowed_hold
@@ -246,21 +244,16 @@ def _servers_to_hold(record: Record, observed: Observed) -> objects.HeldServers:
         and (server.released or server.id in stage or server.health is Health.WAITING)
     ]
     is_frozen = isinstance(observed.blocked, Wait) and observed.blocked.code == "freeze"
-    is_halted = record.state is not State.RUNNING or is_frozen
-    blocked_ids = {server.id for server in due if server.is_queued and server.needs_hold}
-    if is_halted:
-        may_finish = record.finishes_begun_sites and record.state is State.PAUSED and not is_frozen
-        begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
-        if not any(server.site in begun for server in due):
-            return objects.HeldServers(everyone=True)
-        blocked_ids |= {server.id for server in due if server.site not in begun}
-        if len(blocked_ids) > limits.EARLY_SERVERS:
-            finishing = {server.id for server in observed.servers.values() if server.site in begun}
-            held = blocked_ids | (observed.reads_ranges.keys() - finishing)
-            return objects.HeldServers.select(held, observed.reads_ranges)
-    if len(blocked_ids) > limits.EARLY_SERVERS:
-        return objects.HeldServers(everyone=True, for_replicas=True)
-    return objects.HeldServers(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)
+    if record.state is State.RUNNING and not is_frozen:
+        return objects.HeldServers()
+    may_finish = record.finishes_begun_sites and record.state is State.PAUSED and not is_frozen
+    begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
+    if not any(server.site in begun for server in due):
+        return objects.HeldServers(everyone=True)
+    held = {server.id for server in due if server.site not in begun}
+    if len(held) > limits.EARLY_SERVERS:
+        held |= observed.all_servers - {server.id for server in observed.servers.values() if server.site in begun}
+    return objects.HeldServers.select(held, observed.all_servers)
 
 
 def _current_step_servers(record: Record) -> tuple[names.ServerId, ...]:

@@ -9,7 +9,6 @@ from coordinator.api.http import answer_cache, forwarding
 from tests.support import fake_mic, mic_world
 from tiercast import errors
 from tiercast.api import base, people, routes
-from tiercast.common import limits
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -23,7 +22,7 @@ ANN, BOB = (
 class Link:
     """To a MIC that answers everybody alike, until a test says otherwise."""
 
-    may_wait = limits.ASKS_WAITING
+    may_wait = 512
 
     def __init__(self) -> None:
         self.code = ""

@@ -24,8 +24,7 @@ class Relay:
     def __init__(self):
         self.sent = {}
         self.upward = parent_requests.PendingRequests(lambda number, _verb, data: self.sent.update({number: data}))
-        leader = forwarded_writes.UpstreamCoordinator(operations.KV_WRITE.since, None)
-        self.forwarder = forwarded_writes.Forwarder(self.upward, lambda: leader, None)
+        self.forwarder = forwarded_writes.Forwarder(self.upward)
 
     async def put(self, size_bytes=1):
         return await self.forwarder.forward(PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(size_bytes)), CALL)

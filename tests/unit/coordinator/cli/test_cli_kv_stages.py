@@ -8,12 +8,10 @@ from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import forwarded_writes
 from coordinator.cli.commands.keys.settings import kv_readers, kv_stages
-from coordinator.config.rules import versions
 from coordinator.mic.keyspace.stages import verdicts, withdrawals
 from coordinator.mic.problems import of_site_values, of_staged_settings
 from coordinator.mic.request import change_events
 from coordinator.mic.settings import server_readers
-from coordinator.mic.upgrades import downgrade
 from coordinator.propagation.keys import messages
 from coordinator.store import commands
 from tests.support import conditions, site_world, staged_world
@@ -176,15 +174,11 @@ async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, 
     assert (await world.store.scan(b"/kv")).items == before
 
 
-async def test_stages_need_a_published_folder_a_reporting_site_and_new_coordinators(world, monkeypatch):
+async def test_stages_need_a_published_folder_and_a_reporting_site(world):
     world.offline = set(staged_world.BRANCHES)
     assert "offline: b1, b3" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
     await world.label(staged_world.COUNTRIES, publish=("flags/",))
     assert "not published" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
-    monkeypatch.setattr(versions, "outdated_servers", lambda *_arguments: ["c1"])
-    monkeypatch.setattr(versions, "format_servers", lambda *_arguments: "c1")
-    monkeypatch.setattr(versions, "upgrade_advice", lambda *_arguments: "upgrade")
-    assert "older coordinator" in (await world.start({"banner": "Hello"}, (), code="refused"))["detail"]
 
 
 async def test_a_freeze_rejects_a_staged_change_and_other_applies_warn(world):
@@ -267,8 +261,6 @@ async def test_a_key_with_a_lease_a_new_site_and_a_repetition_end_nothing(world)
     await world.label(staged_world.COUNTRIES | {"b6": "fr"})
     assert (await world.start({"banner": "Hello"}))["change"]["id"] == first["change"]["id"]
     await world.call(V.KV_PURGE, kv.Purge(key="till/banner"), "refused")
-    obstacles = [one async for one in downgrade.unreadable_data(world.served.ctx, 11, 99)]
-    assert any("staged change" in str(one) for one in obstacles)
     pause_at(world, "")
     assert (await world.end()).state == "passed"
     assert (await world.at("b6"))["banner"] == "Hello"

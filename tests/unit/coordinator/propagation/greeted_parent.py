@@ -38,7 +38,18 @@ class Parent:
     ) -> tuple[publisher.Output, ...]:
         self.links += 1
         link = names.LinkId(self.links)
-        hello = messages.Hello(messages.GREETING, CLUSTER, kind, name, 1, objects.SerialNumbers(), "", b"", None)
+        hello = messages.Hello(
+            messages.GREETING,
+            CLUSTER,
+            kind,
+            name,
+            1,
+            objects.SerialNumbers(),
+            "",
+            b"",
+            None,
+            max_protocol=messages.PROTOCOL,
+        )
         self.publisher.handle(events.ChildConnected(link, names.ServerId(peer), proof), now)
         return self.publisher.handle(events.FrameReceived(link, hello), now)
 

@@ -32,7 +32,7 @@ class Child:
             self.polled_at.setdefault(dial.parent.address, now)
             self.machine.handle(events.Opened(dial.dial, link, peer, events.NO_PROOF), now)
             numbers = objects.SerialNumbers() if dial.parent == IC else self.numbers
-            welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"")
+            welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"", max_protocol=messages.PROTOCOL)
             self.machine.handle(events.FrameReceived(link, welcome), now)
 
     def passes(self, until: float) -> None:

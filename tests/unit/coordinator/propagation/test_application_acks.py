@@ -44,7 +44,7 @@ def test_the_stored_ack_keeps_the_revision_and_the_wait_of_each_application():
     roles = (messages.RoleAck("shop1", READY, OK),)
     waiting = ack(3, code=messages.WINDOW_CLOSED, roles=roles, awaited_revision=5, wait_reason="window")
     whole = by_application.combine_acks({"default": ack(5), "shop": waiting})
-    stored = last_seen._shorten_ack(whole, messages.PROTOCOL)
+    stored = last_seen._shorten_ack(whole)
     assert by_application.ack_for_applications(stored, ["shop"]) == msgspec.structs.replace(waiting, roles=())
     assert by_application.ack_for_applications(stored, ["signs"]) == ack(5)
 

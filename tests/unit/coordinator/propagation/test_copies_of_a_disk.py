@@ -48,7 +48,19 @@ def greet(parent, claim, now):
     """Return the reasons for which the parent rejects the machine."""
     parent.links += 1
     link, shell = names.LinkId(parent.links), messages.ChildKind.SHELL
-    hello = messages.Hello(1, greeted_parent.CLUSTER, shell, "", 1, objects.SerialNumbers(), "", b"", None, claim=claim)
+    hello = messages.Hello(
+        1,
+        greeted_parent.CLUSTER,
+        shell,
+        "",
+        1,
+        objects.SerialNumbers(),
+        "",
+        b"",
+        None,
+        claim=claim,
+        max_protocol=messages.PROTOCOL,
+    )
     parent.publisher.handle(events.ChildConnected(link, SERVER, events.NO_PROOF), now)
     outputs = parent.publisher.handle(events.FrameReceived(link, hello), now)
     frames = [one.frame for one in outputs if isinstance(one, events.Send)]

@@ -28,7 +28,7 @@ def test_the_union_of_two_holds_has_exactly_their_servers(first_size, second_siz
     rng = random.Random(first_size + second_size)
     known = fleet(rng, 1000)
     selections = [rng.sample(known, size) for size in (first_size, second_size)]
-    first, second = (objects.HeldServers.select(one, dict.fromkeys(known, True)) for one in selections)
+    first, second = (objects.HeldServers.select(one, known) for one in selections)
     both, expected = first.union(second), set().union(*selections)
     assert set(filter(both.halts, known)) == expected
     assert both.union(first) == both.union(second) == both
@@ -39,5 +39,5 @@ def test_the_union_of_two_holds_has_exactly_their_servers(first_size, second_siz
 def test_a_hold_of_half_the_servers_needs_about_one_byte_for_each_server():
     rng = random.Random(0)
     known = fleet(rng, limits.SERVERS)
-    hold = objects.HeldServers.select(rng.sample(known, len(known) // 2), dict.fromkeys(known, True))
+    hold = objects.HeldServers.select(rng.sample(known, len(known) // 2), known)
     assert len(objects.encode(hold)) < 1.2 * len(known)

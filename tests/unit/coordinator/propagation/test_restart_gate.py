@@ -119,23 +119,6 @@ def test_the_fields_of_an_ack_take_precedence_over_its_message():
     assert (restarts.awaited_revision(waiting), restarts.wait_reason(waiting)) == (7, Reason.TURN)
 
 
-@pytest.mark.parametrize(
-    ("code", "detail", "reason"),
-    [
-        ("window_closed", "waiting for the window, which opens at 22:00 UTC, to start revision 5", "window"),
-        ("window_closed", "waiting for the end of the freeze, at noon, to start revision 5", "freeze"),
-        ("turn_pending", "waiting for the download of shop/2 to start revision 5", "download"),
-        ("turn_pending", "till postpones its restart for up to 1h, which delays revision 5", "busy"),
-        ("turn_pending", "waiting for its turn to start revision 5 (60 s after the first replicas)", "turn"),
-        ("replicas_down", "revision 5 cannot start until shop on a2 is ready (--keep)", "keep"),
-        ("exited", "shop: cannot read revision 5", None),
-    ],
-)
-def test_the_wait_of_an_older_agent_is_read_from_its_message(code, detail, reason):
-    older = ack(code, detail)
-    assert (restarts.awaited_revision(older), restarts.wait_reason(older)) == (5 if reason else 0, reason)
-
-
 @pytest.mark.parametrize("down", ["a1", "a2"])
 def test_the_two_instances_of_one_role_are_separate_replicas(down):
     budget = restart_gate.DisruptionBudget(

@@ -19,12 +19,12 @@ def frames(outputs):
     return [output.frame for output in outputs if isinstance(output, events.Send)]
 
 
-def metered_parent(kind=IC, max_protocol=messages.PROTOCOL):
+def metered_parent(kind=IC):
     parent = greeted_parent.Parent().publisher
     parent.metered.intervals_s = {names.ServerName("s1"): 30}
     cluster = greeted_parent.CLUSTER
     hello = messages.Hello(
-        messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, max_protocol
+        messages.GREETING, cluster, kind, "ic1", 1, objects.SerialNumbers(), "", b"", None, messages.PROTOCOL
     )
     parent.handle(events.ChildConnected(LINK, names.ServerId("one")), 0.0)
     parent.handle(events.FrameReceived(LINK, hello), 0.0)
@@ -62,9 +62,8 @@ def test_an_idle_relay_of_a_metered_site_gets_one_heartbeat_per_interval():
     }
 
 
-@pytest.mark.parametrize(("kind", "max_protocol"), [(IC, 1), (IC, 3), (messages.ChildKind.SHELL, messages.PROTOCOL)])
-def test_relays_of_earlier_releases_and_server_agents_keep_the_usual_heartbeats(kind, max_protocol):
-    parent = metered_parent(kind, max_protocol)
+def test_server_agents_keep_the_usual_heartbeats():
+    parent = metered_parent(messages.ChildKind.SHELL)
     assert announcements(parent, range(50)) == dict.fromkeys(range(0, 50, 2), 0)
     assert disconnected_at(parent, range(50, 100)) == 49 + limits.SILENT_S + 1
 

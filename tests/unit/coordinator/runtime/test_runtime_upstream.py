@@ -1,7 +1,5 @@
 """The link of those who only ask: every request ends, and nothing is sent to a parent that it need not know."""
 
-import pytest
-
 from coordinator import names
 from coordinator.config import model
 from coordinator.hop import mic_client
@@ -24,9 +22,7 @@ def content() -> mirror.Content:
     return bootstrap.verify_seed(made, mic_world.CLUSTER)
 
 
-def linked(
-    held: mirror.Content, max_protocol: int = messages.PROTOCOL
-) -> tuple[mic_client.ClientMachine, list[object]]:
+def linked(held: mirror.Content) -> tuple[mic_client.ClientMachine, list[object]]:
     me = subscriber.Me(mic_world.CLUSTER, messages.ChildKind.WS, "ws1", mic_world.FIRST)
     asker = mic_client.ClientMachine(me, held)
     outputs: list[object] = [*asker.follow((PARENT,), 0.0)]
@@ -34,7 +30,7 @@ def linked(
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
     welcome = messages.Welcome(
-        messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, max_protocol=max_protocol
+        messages.GREETING, mic_world.CLUSTER, 5, objects.SerialNumbers(), own, max_protocol=messages.PROTOCOL
     )
     outputs += asker.handle(events.FrameReceived(LINK, welcome), 0.2)
     return asker, outputs
@@ -85,19 +81,9 @@ def test_an_ask_ends_with_its_answer_with_its_link_or_with_its_time() -> None:
     assert requests.Answered(3, requests.LOST, b"") in gone
 
 
-@pytest.mark.parametrize(
-    ("max_protocol", "most"),
-    [
-        (1, limits.REQUESTS_IN_FLIGHT),
-        (2, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
-        (7, limits.REQUESTS_IN_FLIGHT + limits.ASKS_WAITING),
-        (8, limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS),
-    ],
-)
-def test_concurrent_requests_to_a_coordinator_stay_within_the_limit_of_its_version(
-    max_protocol: int, most: int
-) -> None:
-    asker, _ = linked(content(), max_protocol)
+def test_concurrent_requests_to_a_coordinator_stay_within_its_limit() -> None:
+    asker, _ = linked(content())
+    most = limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS
     sent = [asker.ask(number, "kv.watch", b"x", 1.0) for number in range(most + 1)]
     assert all(isinstance(one, events.Send) for (one,) in sent[:most])
     assert sent[most] == (requests.Answered(most, requests.BUSY, b""),)

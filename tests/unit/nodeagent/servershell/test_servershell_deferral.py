@@ -261,16 +261,15 @@ def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
 
 
 @pytest.mark.parametrize("is_cut_off", [True, False])
-@pytest.mark.parametrize("for_replicas", [True, False], ids=["keep", "pause"])
-def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replicas, is_cut_off):
+def test_a_hold_stays_when_the_branch_loses_its_line(is_cut_off):
     own = objects.Admission(1, 1, "id-a1", "", objects.AdmissionState.PLACED, "a1", "a", ())
     old, new = (expansion.expand(branches.document(version)) for version in ("v1", "v2"))
-    restart_policy = objects.RestartPolicy("22:00-05:00", keep=1, hold=objects.HeldServers(True, (), for_replicas))
+    restart_policy = objects.RestartPolicy("22:00-05:00", keep=1, hold=objects.HeldServers(True))
     switch = planning.Switch(own, objects.RevisionPointer(5, "digest"), old, new)
     schedule = planning.schedule(
         restart_policy, objects.RestartConditions(restart_policy.period, 1), switch, is_cut_off=is_cut_off
     )
-    assert schedule.is_held is not (for_replicas and is_cut_off)
+    assert schedule.is_held
 
 
 def test_a_denied_permit_names_the_replica_that_is_down():

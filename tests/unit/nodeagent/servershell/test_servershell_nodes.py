@@ -97,7 +97,12 @@ def linked_follower(made: cluster.Cluster) -> follower.Follower:
     one = follower.Follower(identity)
     one.begin(0.0)
     one.handle(events.Opened(1, LINK, names.ServerId("process 1")), 0.0)
-    one.handle(events.FrameReceived(LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"")), 0.0)
+    one.handle(
+        events.FrameReceived(
+            LINK, messages.Welcome(1, cluster.CLUSTER, 0, made.content.numbers, b"", max_protocol=messages.PROTOCOL)
+        ),
+        0.0,
+    )
     assert one.subscriber.link == LINK
     return one
 

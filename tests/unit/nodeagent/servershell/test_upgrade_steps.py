@@ -3,10 +3,13 @@
 import pytest
 
 from coordinator import names
+from coordinator.artifacts import release
+from coordinator.config import artifact_references, expansion, release_labels
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.upgrades.upgrade import Failure, ProbationBaseline, Reachability, State
+from tests.support import builders
 
 Level, Outcome = messages.Level, messages.Outcome
 
@@ -26,6 +29,14 @@ def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, 
     assert upgrade.evaluate_probation(state, workers, reach, 0.0)[0].trial.started
     ended, _ = upgrade.evaluate_probation(state, workers, reach, upgrade.PROBATION_S)
     assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
+
+
+@pytest.mark.parametrize(("named", "expected"), [("0.9.0", "2"), ("0.11.0", "2"), ("0.12.0", "0.12.0"), ("3", "3")])
+def test_a_server_does_not_return_to_a_release_that_is_too_old_to_connect(named, expected):
+    document = builders.document()
+    reference = artifact_references.Reference(f"{release.FAMILY}/{named}", "a" * 64)
+    labelled = release_labels.with_releases(document, release_labels.of_document(document)._replace(current=reference))
+    assert upgrade.Progress("", State("2"), "2").desired_version(expansion.expand(labelled)) == expected
 
 
 def test_a_line_that_fails_during_probation_is_not_held_against_the_version():

@@ -172,6 +172,7 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
             "",
             admission.raw,
             None,
+            max_protocol=messages.PROTOCOL,
         )
         call = msgspec.msgpack.encode(base.Call(world.token.text, "10.9.9.9", "", b"{}"))
         for link, ends in ((names.LinkId(51), True), (names.LinkId(52), False)):

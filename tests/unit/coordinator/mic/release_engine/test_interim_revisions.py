@@ -127,20 +127,3 @@ async def test_a_server_that_returns_to_its_old_version_has_failed(system):
     await step(system)
     reject(system, 3)
     assert (await step(system))[1]["state"] == "failed"
-
-
-async def test_an_old_relay_gets_no_heartbeats_for_a_limited_time(system):
-    await lock_out(system)
-    server, publisher = system.agents["a1"].id, system.ctx.master.publisher
-    system.tree.leave(server)
-    system.tree.connect_relay("ica", server, server)
-    assert ((await step(system))[0], publisher.muted) == ([], {system.ctx.master.route_to(server)})
-    system.tree.connect(system.agents["a2"].id)
-    publisher.set_heartbeat(b"signed")
-    beats = [one for one in publisher.handle(events.Tick(), system.now) if isinstance(one, events.Send)]
-    assert {(one.frame.fresh, publisher.muted.issuperset(one.links)) for one in beats} == {
-        (b"", True),
-        (b"signed", False),
-    }
-    system.world.clock.now += interim_revisions.MUTED_S
-    assert ((await step(system))[1]["state"], publisher.muted) == ("failed", set())

@@ -39,10 +39,9 @@ def shop_on(port):
     )
 
 
-async def with_paused_shop(north_protocol=None):
+async def with_paused_shop():
     """The north has switched to the shop's new port, and a pause of the shop holds both applications in the south."""
     teams = await two_teams.Teams().open(source("1", "1", shop_on(9000)))
-    teams.servers["north-a"].max_protocol = north_protocol or teams.servers["north-a"].max_protocol
     teams.servers["south-a"].is_online = False
     await teams.change(source("1", "1", shop_on(9001)), **NIGHT)
     await teams.open_windows("shop", "signs", seconds=60, servers=("north-a",))
@@ -69,11 +68,6 @@ async def test_a_pause_holds_the_other_application_only_where_the_call_has_not_s
     assert (await teams.steer("resume", application="shop"))[0] == ""
     await teams.open_windows("shop", "signs", seconds=20)
     assert (teams.versions("shop"), teams.versions("signs")) == ("2 2", "2 2")
-
-
-async def test_the_site_of_an_older_agent_counts_as_held_because_the_agent_holds_itself(monkeypatch):
-    monkeypatch.setattr(limits, "EARLY_SERVERS", 0)
-    assert held_servers(await with_paused_shop(north_protocol=7), "signs") == {"north-a", "south-a"}
 
 
 async def test_derived_holds_are_checked_again_only_after_a_report_of_a_held_server(monkeypatch):
@@ -142,34 +136,6 @@ async def test_keep_applies_to_every_queued_server(chain, monkeypatch):
     await chain.run(16)
     assert chain.versions() == "v1 v2 v2 v2 v2 v2"
     assert len(windows.short_of_replicas(tracks.joint_context(chain.ctx))) == 5
-
-
-async def test_older_agents_are_queued_by_their_ids(chain, monkeypatch):
-    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
-    for name in ("d1", "d2"):
-        chain.agents[name].max_protocol = 7
-    chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24, keep=0)
-    await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
-    await chain.run(16)
-    assert set(chain.target.restart_policy.queued) == {chain.agents[name].id for name in ("d1", "d2")}
-
-
-async def test_an_older_agent_that_does_not_fit_into_the_queue_is_named_in_the_status(chain, monkeypatch):
-    for name in ("d1", "d2"):
-        chain.agents[name].max_protocol = 7
-    listed, omitted = sorted(chain.agents[name].id for name in ("d1", "d2"))
-    chain.start_s = (20.0, 20.0)
-    await chain.change(document("v2"), 24, keep=0)
-    monkeypatch.setattr(limits, "EARLY_SERVERS", 1)
-    monkeypatch.setattr(limits, "LISTED_BYTES", len(listed) + 2)
-    await chain.ask(base.Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
-    await chain.run(2)
-    assert chain.target.restart_policy.queued == (listed,)
-    assert ["may ignore --keep" in status.reason(chain.ctx, one) for one in (listed, omitted)] == [
-        False,
-        True,
-    ]
 
 
 PLANNED = [f"planned-{number:02}" for number in range(20)]

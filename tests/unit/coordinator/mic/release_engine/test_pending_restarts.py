@@ -273,9 +273,7 @@ async def test_a_server_that_enrols_after_a_large_hold_was_encoded_is_not_held(c
     assert held == {chain.agents[name].id for name in ("b1", "b2")}
     newcomer = await chain.world.enroll(chain.mic, "a3")
     txn = transaction.Transaction(chain.ctx, None)  # the IDs are random, so the test arranges the coincidence
-    txn.change_restart_policy(
-        hold=objects.HeldServers.select({*held, newcomer}, dict.fromkeys(chain.ctx.convergence.targets, True))
-    )
+    txn.change_restart_policy(hold=objects.HeldServers.select({*held, newcomer}, chain.ctx.convergence.targets))
     await txn.commit()
     await chain.run(4)
     assert set(filter(chain.target.restart_policy.hold.halts, chain.ctx.convergence.targets)) == held

@@ -35,7 +35,18 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
 
             admission = served.ctx.state.content.admissions[server]
             kind, old = messages.ChildKind.SHELL, ack_of(served, 7)
-            hello = messages.Hello(1, mic_world.CLUSTER, kind, "", 1, objects.SerialNumbers(), "", admission.raw, old)
+            hello = messages.Hello(
+                1,
+                mic_world.CLUSTER,
+                kind,
+                "",
+                1,
+                objects.SerialNumbers(),
+                "",
+                admission.raw,
+                old,
+                max_protocol=messages.PROTOCOL,
+            )
             link = names.LinkId(99)
             tree.feed(events.ChildConnected(link, server, events.PeerAuthInfo(admission.content.key_digest)))
             tree.feed(events.FrameReceived(link, hello))

@@ -15,7 +15,18 @@ from tiercast import errors
 
 
 def child(kind: messages.ChildKind, name: str, server: str) -> children.Child:
-    hello = messages.Hello(1, mic_world.CLUSTER, kind, names.RoleName(name), 1, objects.SerialNumbers(), "", b"", None)
+    hello = messages.Hello(
+        1,
+        mic_world.CLUSTER,
+        kind,
+        names.RoleName(name),
+        1,
+        objects.SerialNumbers(),
+        "",
+        b"",
+        None,
+        max_protocol=messages.PROTOCOL,
+    )
     admit = publisher.Admit(publisher.Scope.NOTHING, names.ServerName(server))
     return children.Child(names.LinkId(1), mic_world.FIRST, hello, admit, objects.SerialNumbers(), 0.0, None)
 

@@ -60,7 +60,18 @@ class Site:
     def come(self) -> None:
         admission = self._served.ctx.state.content.admissions[mic_world.FIRST]
         kind = messages.ChildKind.IC
-        hello = messages.Hello(1, mic_world.CLUSTER, kind, "icc1", 1, objects.SerialNumbers(), "", admission.raw, None)
+        hello = messages.Hello(
+            1,
+            mic_world.CLUSTER,
+            kind,
+            "icc1",
+            1,
+            objects.SerialNumbers(),
+            "",
+            admission.raw,
+            None,
+            max_protocol=messages.PROTOCOL,
+        )
         self._tree.feed(events.ChildConnected(IC, mic_world.FIRST, events.PeerAuthInfo(admission.content.key_digest)))
         self._tree.feed(events.FrameReceived(IC, hello))
 

@@ -18,7 +18,9 @@ def shows(served: service.Mic, tree: mic_world.Tree, admission: objects.Admissio
     """Link the server of this admission, which it shows in its hello."""
     raw = served.ctx.sign(objects.Kind.ADMISSION, admission)
     numbers = objects.SerialNumbers(admission=admission.serial)
-    hello = messages.Hello(1, mic_world.CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", raw, None)
+    hello = messages.Hello(
+        1, mic_world.CLUSTER, messages.ChildKind.SHELL, "", 1, numbers, "", raw, None, max_protocol=messages.PROTOCOL
+    )
     tree.feed(events.ChildConnected(LINK, admission.server_id, events.PeerAuthInfo(admission.key_digest)))
     tree.feed(events.FrameReceived(LINK, hello))
 

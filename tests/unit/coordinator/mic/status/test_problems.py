@@ -174,9 +174,7 @@ async def test_disks_clocks_and_certificates_are_problems_until_the_next_measure
 )
 async def test_a_waiting_release_does_not_hide_the_warnings_of_a_server(papers, distrust, stale, problem):
     chain = await quiet_chain()
-    code, warning = acks.server_warning(distrust, agent_status.CertificateInfo(**papers), stale=stale)
-    report(chain, "a1", detail=f"{warning}; {chain.agents['a1'].ack.detail}")  # as release 0.5.0 does
-    assert list(await listed(chain)) == [problem]
+    code, _ = acks.server_warning(distrust, agent_status.CertificateInfo(**papers), stale=stale)
     report(chain, "a1", masked_code="")
     assert await listed(chain) == {}
     report(chain, "a1", masked_code=code, detail="any other wording")

@@ -6,7 +6,6 @@ import pytest
 
 from coordinator.config import model
 from coordinator.propagation import operations
-from coordinator.propagation.protocol import messages
 from coordinator.support import service_tracker
 from tests.support import builders, people_world
 from tiercast.api import base, people, services
@@ -17,7 +16,7 @@ pytestmark = pytest.mark.anyio
 class System:
     """Two sites, each with a program `shop-SERVER`. Only n1 is connected, and it claims to be another server."""
 
-    async def begin(self, max_protocol=messages.PROTOCOL):
+    async def begin(self):
         self.world = people_world.World()
         self.mic, tree = await self.world.open()
         n1 = await self.world.enroll(self.mic, "n1")
@@ -30,9 +29,6 @@ class System:
         tree.answers = {operations.SERVICES.name: ("", msgspec.msgpack.encode(services.ServiceList((shop,))))}
         tree.connect(n1)
         tree.ack(n1)
-        ack = self.mic.ctx.master.convergence.facts[n1].ack
-        epoch = msgspec.structs.replace(ack.epoch, boot=ack.epoch.boot + 1)
-        tree.say(n1, msgspec.structs.replace(ack, max_protocol=max_protocol, epoch=epoch))
         self.mic.ctx.end_grace_period()
         self.tree = tree
         return self
@@ -73,12 +69,6 @@ async def test_a_list_waits_for_a_server_without_a_recent_state():
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(reconnect)
         assert await system.list(services.ListServices(site="north")) == ([NORTH], "")
-
-
-async def test_an_older_server_is_unknown_although_its_ack_says_ready():
-    system = await System().begin(max_protocol=operations.SERVICES.since - 1)
-    rows, _next = await system.list(services.ListServices(site="north"))
-    assert rows == [("north", "n1", role, "unknown") for role in ("shop-n1", "web1")]
 
 
 @pytest.mark.parametrize(("name", "is_defined"), [("shop-c1", True), ("shopp", False)])

@@ -92,7 +92,16 @@ async def test_the_old_key_is_refused_even_by_a_parent_that_has_only_the_trust_b
         mirror.from_ledger({mirror.TRUST_KEY: grant.trust}, keyring), keyring, None
     )
     hello = messages.Hello(
-        1, mic_world.CLUSTER, messages.ChildKind.SHELL, "", 1, objects.SerialNumbers(), "", cluster.old.admission, None
+        1,
+        mic_world.CLUSTER,
+        messages.ChildKind.SHELL,
+        "",
+        1,
+        objects.SerialNumbers(),
+        "",
+        cluster.old.admission,
+        None,
+        max_protocol=messages.PROTOCOL,
     )
     proof = events.PeerAuthInfo(cluster.old_key)
     verdict = authorization.authorize(authorization.SHELL, parent, grant.server_id, hello, proof)

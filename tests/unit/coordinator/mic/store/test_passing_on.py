@@ -36,6 +36,7 @@ async def test_it_ends_once_the_ics_that_it_had_have_come_back_and_taken_the_doc
             base,
             admission.raw,
             None,
+            max_protocol=messages.PROTOCOL,
         )
         arrived = events.ChildConnected(names.LinkId(link), server, events.PeerAuthInfo(admission.content.key_digest))
         for event in (arrived, events.FrameReceived(names.LinkId(link), hello)):
