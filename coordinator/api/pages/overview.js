@@ -11,7 +11,7 @@ import { staffPrograms } from "./staff.js";
 import { watchStore } from "./store.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, listing, look, outcomeBadge, readyAt, releaseNumber, releaseReach, releaseState, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, listing, look, outcomeBadge, releaseNumber, releaseReach, releaseState, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -103,7 +103,7 @@ function siteCard({ sites }) {
   const first = sites.map((site) => [rank(site), site]).sort(([a, left], [b, right]) => a - b || compareNames(left.site, right.site)).slice(0, SITES);
   return card("Sites", h("ul", { class: "sites" }, first.map(([, site]) => h("li", {}, link("site", site.site),
     bar(`${site.site}: ${countedStates(site.counts) || "no servers"}`, statesOf(site).reverse().map((name) => [look(name).tone, site.counts[name]])),
-    h("span", { class: "quiet" }, site.presence === "not_installed" ? "not installed" : `${readyAt(site)} of ${size(site)}`)))),
+    h("span", { class: "quiet" }, site.presence === "not_installed" ? "not installed" : `${site.ready} of ${size(site)}`)))),
   sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
 }
 

@@ -73,7 +73,6 @@ export const serverState = (sync) => (sync !== "lost" && OFFLINE.includes(sync) 
 
 // Whether a server works and is not changing, although a change may be scheduled.
 export const isReady = ({ sync, linked, health }) => linked && (sync === "converged" || (sync === "held" && health !== "degraded"));
-export const readyAt = (site) => (site.presence ? site.ready : site.counts.converged ?? 0);
 
 // Describes the number of servers in each state, as in `2 converged, 1 offline`.
 export function countedStates(counts) {
