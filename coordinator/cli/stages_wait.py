@@ -6,7 +6,7 @@ from coordinator.cli.output import stages as stages_text
 from tiercast.api import base, stages
 from tiercast.connection import api_client, waiting
 
-PATH, current, of_any_kind = waiting.STAGES, waiting.current_stages, waiting.stages_of_any_kind
+PATH, current = waiting.STAGES, waiting.current_stages
 _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}
 
 

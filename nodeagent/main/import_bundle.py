@@ -130,10 +130,7 @@ def _pass_bundle_to_agent(
         finally:
             files.remove(bundle_forwarder.INCOMING)
         if code:
-            reason = (
-                response.decode(errors="replace")
-                or "the running server agent is too old to import bundles; restart the agent"
-            )
+            reason = response.decode(errors="replace") or code
             raise errors.RefusedError(
                 f"the bundle was rejected: {reason}",
                 hint="create a new bundle with `tiercast bundle create --site SITE`",

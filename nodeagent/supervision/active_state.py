@@ -229,8 +229,8 @@ def merge_active_instances(server: pathlib.Path, active: Mapping[str, ActiveEntr
     sets have been dissolved, and their entries apply only to a revision that still defines those sets. The write is
     durable. Raises `OSError` on failure.
 
-    A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0,
-    which older coordinators send, is always accepted.
+    A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0
+    is always accepted.
     """
     try:
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, ActiveEntry])

@@ -74,8 +74,7 @@ class ReadyMarkWriter:
 def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
     """Return whether a worker process below `nodes` has marked the role as ready in this version.
 
-    A worker process of an older release writes no progress file, so its marker files are accepted for every
-    version.
+    Without a progress file, the marker files are accepted for every version.
     """
     for path in nodes.glob(f"*/{FOLDER}/{role}"):
         progress = _read_progress(path.with_name(PROGRESS))

@@ -1,7 +1,7 @@
 """Makes `state/<role>/` lead to the data of a renamed role, whose directory keeps the role's first name.
 
 The server agent records the last name of each state directory, and creates a link when it sees that name change. A role
-that release 0.5.0 has renamed gets no link, because a script that reads `state/*` would then find its data twice.
+without a recorded name gets no link, because a script that reads `state/*` would then find its data twice.
 
 Invariants:
 

@@ -316,10 +316,6 @@ async def read_queue(send: Send, lock: str, revision: int) -> tuple[list[kv.Item
     return [item for item in queue.items if item.create_revision < revision], queue.revision
 
 
-def read_queue_blocking(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
-    return runtimes.run(read_queue(_blocking_sender(client), lock, revision))
-
-
 async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s: float) -> None:
     """Wait until the key directly ahead of the caller in a lock's queue changes, but no longer than `wait_s`
     seconds. `queued` and `revision` are the results of `read_queue`.
@@ -327,10 +323,6 @@ async def wait_for_turn(send: Send, queued: list[kv.Item], revision: int, wait_s
     last = max(queued, key=lambda item: item.create_revision)
     wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1}
     await send(_build_long_poll("watch", wanted, wait_s))
-
-
-def wait_for_turn_blocking(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
-    runtimes.run(wait_for_turn(_blocking_sender(client), queued, revision, wait_s))
 
 
 async def wait_for_permit(

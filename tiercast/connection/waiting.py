@@ -103,25 +103,8 @@ def is_distributed(poller: polling.Poller, application: str = "") -> bool:
 
 
 def current_stages(client: api_client.Client, application: str = "") -> api_client.Answer:
-    """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
-    return stages_of_any_kind(client, application) or client.call(
-        api_client.Ask(path=for_application(STAGES, application))
-    )
-
-
-def stages_of_any_kind(client: api_client.Client, application: str = "") -> api_client.Answer | None:
-    """Fetch the state of the current rollout, or return None if the web role or the coordinator is too old for that."""
-    try:
-        return client.call(api_client.Ask(path=for_application(f"{STAGES}?any_kind=true", application)))
-    except errors.TiercastError as error:
-        if not _is_unknown_parameter(error):
-            raise
-    return None
-
-
-def _is_unknown_parameter(error: errors.TiercastError) -> bool:
-    """Return whether an error may come from a web role or a coordinator that is too old for a parameter."""
-    return api_client.code_of(error) == errors.UsageError.code
+    """Fetch the state of the current rollout."""
+    return client.call(api_client.Ask(path=for_application(f"{STAGES}?any_kind=true", application)))
 
 
 def stage_views(

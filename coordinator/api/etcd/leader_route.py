@@ -116,8 +116,8 @@ class Route:
         self._is_needed.set()
 
     async def can_forward(self) -> bool:
-        """Return whether the leader accepts forwarded calls, or the route has been closed. A leader up to release 0.8.0
-        does not accept them. Raises `TimeoutError` if no leader responds.
+        """Return whether the leader accepts forwarded calls, or the route has been closed. Raises `TimeoutError` if
+        no leader responds.
         """
         with anyio.fail_after(TAKEOVER_S):
             while not self._is_known():

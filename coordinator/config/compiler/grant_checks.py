@@ -356,9 +356,7 @@ def _users(placed: expansion.PlacedRole) -> Iterator[tuple[Path, str]]:
 
 
 def force_no_new_privileges(flat: model.Document, granted: grants.Grants) -> model.Document:
-    """Give every granted role the variable with which a server sets `no_new_privileges`. An older server would reject
-    the parameter `sandbox`, but accepts any variable.
-    """
+    """Give every granted role the variable with which a server sets `no_new_privileges`."""
     variable = model.NO_NEW_PRIVILEGES_VARIABLE
     templates, roles = dict(flat.templates), dict(flat.roles)
     owned = {one for name in granted.keys() & flat.applications.keys() for one in flat.applications[name].templates}

@@ -23,7 +23,7 @@ RETRY_S = 0.5
 async def list_services(
     ctx: context.RequestContext, caller: context.Caller, request: services.ListServices
 ) -> services.ServicesView:
-    """Return the services of one page of servers, as soon as they are known. If a server is offline or too old to
+    """Return the services of one page of servers, as soon as they are known. If a server is offline or does not
     respond, the active revision supplies its services, in the state `unknown`.
     """
     expanded, tracker = ctx.state.expanded, ctx.root.component(service_tracker.ServiceTracker)

@@ -1,8 +1,8 @@
 """Replaces the worker processes that an upgrade has left on the old version, by means of ordinary changes.
 
 A request is stored in the document (`release_labels.WorkerRefreshRequest`). A change then labels the servers that have
-outdated worker processes, which counts as a restart of their programs. An older agent would pass that change without a
-restart, so a server is labelled only after it has been upgraded. The coordinator therefore submits a further change
+outdated worker processes, which counts as a restart of their programs. A server is labelled only after it has been
+upgraded. The coordinator therefore submits a further change
 when a server upgrades later, for example because its site was offline. Each request labels a role at most once.
 """
 

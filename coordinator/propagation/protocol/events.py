@@ -238,4 +238,3 @@ Input = (
     | StoreResult
     | ValidationResult
 )
-HopOutput = Dial | Send | Authenticated | Close | Store | Validate | Accepted | LogEntry

@@ -21,9 +21,7 @@ class _Order(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RunCommand(_Order, frozen=True):
-    """Runs a command. A server of 0.4.0 ignores the fields after `terminal`, so an order that depends on one of the
-    last three is sent as an operation that such a server rejects.
-    """
+    """Runs a command. An order that depends on one of the last three fields is sent as an operation of its own."""
 
     command: tuple[str, ...]
     timeout_s: float
@@ -53,9 +51,7 @@ class Put(_Order, frozen=True):
     size_bytes: int
     digest: str
     mode: int = exec_messages.ANY_MODE
-    """The mode of the source. A server of 0.5.0 ignores it, so a private file is sent as an operation that such a
-    server rejects.
-    """
+    """The mode of the source. A private file is sent as an operation of its own."""
 
 
 class ConnectToLocalPort(_Order, frozen=True):

@@ -225,11 +225,6 @@ def wait_reason(ack: messages.AckState) -> Reason | None:
     return _REASONS.get(ack.wait_reason) or by_code.get(ack.code, Reason.TURN)
 
 
-def is_postponed_by_program(ack: messages.AckState) -> bool:
-    """Return whether a program postpones the restart of its server, according to the server's ack."""
-    return wait_reason(ack) is Reason.BUSY
-
-
 def with_servers(
     change: objects.PendingChange, servers: Collection[names.ServerName], ordered: Sequence[names.ServerName]
 ) -> objects.PendingChange:

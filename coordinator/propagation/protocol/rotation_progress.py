@@ -37,4 +37,4 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     next revision.
     """
     is_active: Mapping[names.RoleName, bool] = {}
-    """For each healthy instance of a standby set, whether it is the active one. Agents before 0.7.0 omit this field."""
+    """For each healthy instance of a standby set, whether it is the active one."""

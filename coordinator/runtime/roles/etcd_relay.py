@@ -1,8 +1,7 @@
 """Forwards connections from the `etcd_port` of a standby coordinator to the leader, byte for byte.
 
 A standby uses this proxy only if it cannot forward single calls (`api.etcd.member_port`), because it lacks the
-package extra or the leader runs an older release. TLS and tokens are handled between the client and the leader, so
-the proxy decrypts nothing.
+package extra. TLS and tokens are handled between the client and the leader, so the proxy decrypts nothing.
 
 A client never waits indefinitely:
 

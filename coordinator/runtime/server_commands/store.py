@@ -226,8 +226,8 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     """Rebuild this store member from the other members.
 
     Use this command if the member's files are damaged or lost. If the whole machine is lost, use `tiercast token
-    create --replace` instead. FILE, the handover file from `tiercast store members -o`, is needed only if the files
-    are lost and the other members run a version before 0.9.0.
+    create --replace` instead. FILE, the handover file from `tiercast store members -o`, is optional. Without it, the
+    command asks the other coordinators for the members.
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 

@@ -214,7 +214,7 @@ class SiteRevisionLookup:
         request = msgspec.msgpack.encode(join_messages.RelayedRequest("", signed, self._machine.me.claim()))
         code, response = await self._ask(operations.SITE_REVISION.name, request)
         if code in {errors.NotAllowedError.code, errors.NotFoundError.code}:
-            return revision_package.PackageResponse()  # the coordinator or the relay runs an older release
+            return revision_package.PackageResponse()
         if code:
             _raise_unreachable(f"the coordinator has not responded ({code})")
         try:

@@ -204,8 +204,7 @@ def _with_turn_and_permit(
     can_ask = relays or is_cut_off or planned.rotation
     if not can_ask or (permit := _permit_request(owed, switch, changing, planned.rotation)) is None:
         return planned
-    # A relay cannot tell an offline replica from one behind another relay. An older coordinator does not say which it
-    # is.
+    # A relay cannot tell an offline replica from one behind another relay. Only `cleared` says which it is.
     is_uncertain = planned.is_cleared or (restart_policy.cleared is None and not is_cut_off)
     permit = msgspec.structs.replace(
         permit,
