@@ -1,6 +1,6 @@
 """Reads the bandwidth limits of a site.
 
-Each limit is stored in a site label (see `rollout_settings.for_older_servers`).
+Each limit is stored in a site label (see `rollout_settings.to_stored_form`).
 """
 
 from coordinator import names

@@ -1,6 +1,6 @@
 """Checks stages, and reads the rollout settings and the site time zones of a document.
 
-A stored document has some of these settings in site labels (`for_older_servers`). Read them with `of_document` and
+A stored document has some of these settings in site labels (`to_stored_form`). Read them with `of_document` and
 `zone_name`, never from the fields of the document. The setting `replace` is not stored at all, because only the request
 that contains it needs it; see `application_sections.replaces_releases`.
 """
@@ -123,7 +123,7 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
     return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
-def for_older_servers(document: model.Document, *, has_keep: bool = False) -> model.Document:
+def to_stored_form(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return the form of the document that is stored and signed, in which some settings are site labels. Any change of
     this form would give unchanged documents a new digest.
 

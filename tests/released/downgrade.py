@@ -21,18 +21,17 @@ ORDERS = ("c1,n1,n2,n3", "n2,n1,n3,c1", "n1+n2+n3,c1", "n1+n2+n3+c1", "c1,n2+n1+
 WITHIN_S = 120.0
 
 
-def _document(*, has_group: bool, word: str = "", **sections: Any) -> str:
+def _document(*, word: str = "", **sections: Any) -> str:
     params = {"command": ["sh", "-c", "exec sleep 9999"], "standby": ["sleep", "9999"], "synced": ["true"]}
     instances = {
-        role: {"group": "db", "order": order, "params": params}
-        for order, role in enumerate(INSTANCES.values() if has_group else (), 1)
+        role: {"group": "db", "order": order, "params": params} for order, role in enumerate(INSTANCES.values(), 1)
     }
     whole = session_script.document(PLACES["c1"], **instances)
     whole["domains"]["branch"] = {"fqdn": "branch.acme.example"}
     whole["sites"]["north"] = {"type": "communication", "domains": ["branch"], "description": word}
     whole["servers"] = {name: {"interfaces": {"lan": address}} for name, address in PLACES.items()}
     whole["roles"] |= {relay: {"type": "ic", "order": 1} for relay in ("icc1", "icn1")}
-    north = {name: [role] if has_group else [] for name, role in INSTANCES.items()} | {"n3": ["icn1"]}
+    north = {name: [role] for name, role in INSTANCES.items()} | {"n3": ["icn1"]}
     whole["structure"] = {"central": {"c1": ["mic1", "dc1", "ws1", "icc1"]}, "north": north}
     return json.dumps(whole | sections)
 
@@ -48,7 +47,7 @@ def _one_is_active(running: system.System, when: str) -> None:
     print(f"  ok     one instance is active {when}", flush=True)
 
 
-def _replace(running: maker.Maker, step: str, program: str, *, has_group: bool) -> None:
+def _replace(running: maker.Maker, step: str, program: str) -> None:
     servers = step.split("+")
     for server in servers:
         running.stop(server)
@@ -57,30 +56,27 @@ def _replace(running: maker.Maker, step: str, program: str, *, has_group: bool) 
         running.start(server, PLACES[server])
     system.until(lambda: all(running.own(server)["parent"] for server in servers), f"{step} is connected", WITHIN_S)
     running.converged(None, WITHIN_S)
-    if has_group:
-        _one_is_active(running, f"after {step} was replaced")
+    _one_is_active(running, f"after {step} was replaced")
 
 
 def _story(running: maker.Maker, old: str, new: str, order: Sequence[str]) -> None:
     release = running.ask("version", program=old)["tiercast"]
-    has_group = release != "0.1.0"
     running.begin(PLACES["c1"])
     running.log_in()
     for name in list(PLACES)[1:]:
         running.join(name, PLACES[name])
     system.until(lambda: len(running.ask("status")["parked"]) == len(PLACES) - 1, "the branch has joined")
-    running.apply("keys", _document(has_group=has_group, schema="tiercast/2", keys={"publish": ["flags/"]}))
+    running.apply("keys", _document(schema="tiercast/2", keys={"publish": ["flags/"]}))
     running.do("kv", "put", "flags/x", "on")
-    running.do("check-downgrade", release, codes=(4,) if release in {"0.1.0", "0.2.0"} else (0,))
-    running.apply("no keys", _document(has_group=has_group))
-    if has_group:
-        _one_is_active(running, "at first")
-        running.do("switchover", "db", "-y")
+    running.do("check-downgrade", release)
+    running.apply("no keys", _document())
+    _one_is_active(running, "at first")
+    running.do("switchover", "db", "-y")
     system.until(lambda: running.do("check-downgrade", release), "nothing stands in the way", WITHIN_S)
     for word, program in (("downgraded", old), ("upgraded", new)):
         for step in order:
-            _replace(running, step, program, has_group=has_group)
-        running.apply(word, _document(has_group=has_group, word=word))
+            _replace(running, step, program)
+        running.apply(word, _document(word=word))
         running.do("kv", "get", "flags/x")
 
 

@@ -1,4 +1,4 @@
-"""The code of release 0.7.0 reads and writes the same configuration cache as this version."""
+"""The code of the previous release reads and writes the same configuration cache as this version."""
 
 import json
 import subprocess
@@ -15,9 +15,9 @@ DAMAGED = [None, ["newest"]]
 
 @pytest.fixture(scope="module")
 def run_release(tmp_path_factory):
-    """Return a function with which 0.7.0 opens a cache and stores revisions. It returns the summary at the start."""
+    """Return a function with which the release opens a cache and stores revisions. It returns the first summary."""
     place = tmp_path_factory.mktemp("release")
-    python = released_program.install(place, releases.V0_7.commit).with_name("python")
+    python = released_program.install(place, releases.PREVIOUS.commit).with_name("python")
     origin = [python, "-I", "-c", "import coordinator; print(coordinator.__file__)"]
     assert subprocess.check_output(origin, text=True).startswith(str(place))
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

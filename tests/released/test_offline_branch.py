@@ -10,10 +10,13 @@ import itertools
 import shutil
 import subprocess
 import tempfile
+import time
 
 import pytest
 
 from coordinator import program
+from coordinator.propagation.protocol import versions
+from nodeagent.servershell.upgrades import upgrade
 from tests.released import check_0_1, releases, system
 from tests.support import installation, release_builds
 
@@ -36,8 +39,8 @@ NEW_KEY = (
     ),
     (
         "coordinator/features.py",
-        '"Keys.publish"),',
-        '"Keys.publish"), *keys(max(RELEASES), "Keys.example"),',
+        "IN_DOCUMENTS: Final[tuple[Feature, ...]] = (",
+        'IN_DOCUMENTS = (*keys(max(RELEASES), "Keys.example"),',
     ),
 )
 """The edits that give the new version a key of its own, so that the test does not depend on what it really adds."""
@@ -161,9 +164,8 @@ def wait_for_upgrade(running, server):
     system.until(is_current, f"{server} runs the new version", 300, UPGRADE_POLL_S)
 
 
-@pytest.mark.parametrize("release", release_builds.UPGRADABLE, ids=str)
-def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive, tmp_path_factory):
-    earlier, root = release_builds.released(release), tmp_path_factory.mktemp("s")
+def test_a_branch_that_cannot_read_the_document_upgrades_itself(archive, tmp_path_factory):
+    earlier, root = release_builds.released(releases.PREVIOUS), tmp_path_factory.mktemp("s")
     with system.System(str(installation.command()), root) as running:
         set_up(running, earlier, DOCUMENT.replace("WORD", "old"), ("a1", "a2"))
         running.kill("a1", "a2")
@@ -187,6 +189,38 @@ def test_a_branch_that_cannot_read_the_document_upgrades_itself(release, archive
         # The worker process of the unchanged shop cannot read the key either.
         words = ("server", "refresh", "--all", "--dir", running.directory("a1"))
         assert running.background("refresh", "a1", *words).wait() == 0
+        running.converged()
+
+
+def test_a_branch_with_a_release_that_is_too_old_keeps_its_programs_and_returns_by_hand(archive, tmp_path_factory):
+    too_old, root = release_builds.released(release_builds.TOO_OLD), tmp_path_factory.mktemp("s")
+    with system.System(str(installation.command()), root) as running:
+        running.programs[""] = str(root / "opt-c1" / "bin" / "tiercast")
+        set_up(running, too_old, DOCUMENT.replace("WORD", "old"), ("a1", "a2"))
+        running.do("upgrade", too_old, "--yes", "--stage-time", "1s", within_s=300)  # the revision names the release
+        running.converged()
+        running.stop("c1")
+        running.programs["c1"] = running.programs[""] = str(installation.command())
+        running.start("c1", ADDRESSES["c1"])
+
+        def names_the_steps():
+            found = running.ask("status", codes=range(10))["problems"]
+            causes = [one["cause"] for one in found if one["severity"] == "critical"]
+            return any(f"Tiercast {release_builds.TOO_OLD}" in one and versions.BY_HAND in one for one in causes)
+
+        system.until(names_the_steps, "the status names the version and the steps", 180)
+        assert (lives(running, 1), lives(running, 2)) == (["old"], ["old"])
+        assert running.own("a1")["level"] == running.own("a2")["level"] == "ready"
+
+        for name in ("a1", "a2"):
+            running.stop(name)
+            options = ("--prefix", root / f"opt-{name}", "--dir", running.directory(name))
+            subprocess.run([release_builds.PYTHON, archive, *options], check=True, capture_output=True)
+            running.start(name, ADDRESSES[name])
+        running.converged()
+        time.sleep(upgrade.TURN_S + 5)  # by then, a server would have returned to the release of its revision
+        assert {one["program"] for one in running.ask("servers")} == {program.VERSION}
+        assert (lives(running, 1), lives(running, 2)) == (["old", "old"], ["old", "old"])
         running.converged()
 
 
@@ -226,7 +260,7 @@ def wait_for_signs(running, expected):
 
 
 def upgrade_with_owed_fix(running, document):
-    """d1 is offline with 0.6.0 while a release with a closed window follows an urgent fix."""
+    """d1 is offline with the previous release while a release with a closed window follows an urgent fix."""
     apply(running, document.replace("first", "fix"), "--urgent")
     apply(running, document.replace("first", "later"))
     running.start("d1", ADDRESSES["d1"])
@@ -235,7 +269,7 @@ def upgrade_with_owed_fix(running, document):
 
 
 def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_factory):
-    earlier, root = release_builds.released(releases.V0_6), tmp_path_factory.mktemp("s")
+    earlier, root = release_builds.released(releases.PREVIOUS), tmp_path_factory.mktemp("s")
     open_now, closed = window(-2), window(8)
     document = APPLICATIONS.replace("SHOP_WINDOW", open_now).replace("WEST_WINDOW", closed)
     with system.System(str(installation.command()), root) as running:

@@ -68,7 +68,7 @@ def crash(world, _rng):
     spares = [one for one in world.programs() if one.instance in world.synced_for_certain]
     is_healthy = world.now - max(world.faulty_at, world.changed_at) > 20.0 and not world.replication_cuts
     is_switching = world.is_moving or world.record.successor is not None or active.stops_at is not None
-    is_protected = is_healthy and spares and not is_switching and not active.server.is_older
+    is_protected = is_healthy and spares and not is_switching
     world.is_exempt = True
     active.crash(loses_data=is_protected)
     if is_protected:
@@ -91,7 +91,6 @@ def move(world, rng):
         return
     places = list(world.places)
     free = [name for name in world.servers if all(name != place[0] for place in places)]
-    free = [name for name in free if not world.servers[name].drops_markers]
     if len(places) == 1:
         world.move((places[0][::-1],))
     elif free:
@@ -134,8 +133,7 @@ def _has_other_copy(world, server):
     is_calm = world.now - max(world.faulty_at, world.changed_at) > 20.0 and not world.replication_cuts
     record = world.record
     others = [one for one in (record.holder, *record.synced) if one is not None and one.server != server.name]
-    is_current = not any(one.is_older or one.drops_markers for one in world.servers.values() if one.programs)
-    return is_calm and others and is_current and not world.is_moving and record.successor is None
+    return is_calm and others and not world.is_moving and record.successor is None
 
 
 def _lose_disk(world, rng, lose):
@@ -192,14 +190,12 @@ def restart_program(world, _rng):
 
 
 def stop_server(world, rng):
-    server = _server(world, rng)
-    if not server.is_older and not server.drops_markers:
-        world.stop(server.name)
+    world.stop(_server(world, rng).name)
 
 
 def change_lease(world, rng):
     """Some servers keep their revision, as in a staged rollout or before a maintenance window."""
-    if world.mic_up and not world.is_moving and not any(one.is_older for one in world.servers.values()):
+    if world.mic_up and not world.is_moving:
         for server in world.servers.values():
             server.is_held = rng.random() < 0.4
         world.change(stop_s=rng.choice((2.0, 5.0, 20.0)))
@@ -234,14 +230,11 @@ def begin(seed):
     servers = tuple(f"n{number}" for number in range(1, rng.choice((2, 2, 3, 3, 3, 4, 5)) + 1))
     order = rng.sample(servers, len(servers))
     places = (tuple(order[:2]),) if rng.random() < 0.2 else tuple((name,) for name in order[: rng.choice((2, 2, 3))])
-    older = (rng.choice(servers),) if rng.random() < 0.1 else ()
-    position, with_data = not older and rng.random() < 0.5, seed >= WITH_DATA
-    is_new_group = with_data and len(places) > 1 and not older and rng.random() < 0.4
+    position, with_data = rng.random() < 0.5, seed >= WITH_DATA
+    is_new_group = with_data and len(places) > 1 and rng.random() < 0.4
     alone = rng.randrange(len(places)) if is_new_group else 0
     first = tuple(place if index == alone or not is_new_group else None for index, place in enumerate(places))
-    world = standby_world.World(servers, first, position=position, older=older, seed=seed)
-    for name in order[len(places) + (len(places) == 1) :]:
-        world.servers[name].drops_markers = with_data and rng.random() < 0.3
+    world = standby_world.World(servers, first, position=position, seed=seed)
     if is_new_group:
         add_standbys(world, places, by_bundle=rng.random() < 0.5)
     world.run(rng.choice((6, 25, 25)))

@@ -10,7 +10,6 @@ import itertools
 import math
 import random
 
-import msgspec
 from msgspec.structs import replace
 
 from coordinator.config import expansion, leases, standby
@@ -71,17 +70,6 @@ def document(servers, places, *, position, stop_s=STOP_S):
         north[place[0]].append(f"r{order}")
     plain["structure"]["north"] = north
     return builders.document(**plain)
-
-
-def as_release_0_3(report):
-    """Return a report without the fields that release 0.3.0 drops when it decodes one."""
-
-    def old(record):
-        return record and replace(record, copies=None, motive="")
-
-    vote = replace(report.vote, record=old(report.vote.record), proposal=old(report.vote.proposal))
-    instances = tuple(activity.InstanceReport(*msgspec.structs.astuple(one)[:9]) for one in report.instances)
-    return replace(report, vote=vote, instances=instances, departed=())
 
 
 class Program:
@@ -210,8 +198,6 @@ class Program:
             self.report(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
             starting=self.is_active and self.is_damaged, failing=self.modes.keeps_crashing and self.is_damaged,
         )  # fmt: skip
-        if server.drops_markers:
-            return self.report(world)
         reported = placements.with_revision(reported, record.name, placed, server.revision)
         if (marker := self.marking.due(record, self.instance, reported, world.now)) is not None:
             self.data_marker = marker if marker.id else standby.Marker(f"{self.instance} {world.now}", 1)
@@ -221,14 +207,14 @@ class Program:
 class Server:
     """One server with its agent."""
 
-    def __init__(self, name, *, is_older):
-        self.name, self.address, self.is_older = name, f"10.2.0.1{name[1]}", is_older
+    def __init__(self, name):
+        self.name, self.address = name, f"10.2.0.1{name[1]}"
         self.up, self.paused, self.run, self.boot_id = True, False, 1, "1"
         self.intent = succession.NO_INTENT
         self.roles, self.programs, self.participants = {}, {}, {}
         self.id, self.revision, self.site = name, 0, site.Site()
-        self.is_leaving = self.is_held = self.drops_markers = False
-        """Whether the server is stopping, whether it keeps its revision, and whether it votes like release 0.3.0."""
+        self.is_leaving = self.is_held = False
+        """Whether the server is stopping, and whether it keeps its revision."""
 
     def follow(self, world):
         """Run the active revision. A role whose `stop.timeout` changes is restarted."""
@@ -243,18 +229,17 @@ class Server:
 
     def invited(self, world, name):
         group, known = self.site.contests.get(name), self.participants.get(name)
-        if group is None or self.is_older or self.drops_markers or (known and known.record.instances):
+        if group is None or (known and known.record.instances):
             return
         if not any(self.program(one.role).grant for one in group.instances if one.server == self.name):
             vote = records.Vote(site.provisional_record(group, known and known.record))
             self.participants[name] = voting.Participant(self.name, self.run, vote, world.now)
 
     def receive(self, name, sender, report, now):
-        self.participants[name].receive(sender, as_release_0_3(report) if self.drops_markers else report, now)
+        self.participants[name].receive(sender, report, now)
 
     def report(self, name, now):
-        report = self.participants[name].report(now)
-        return as_release_0_3(report) if self.drops_markers else report
+        return self.participants[name].report(now)
 
     @property
     def acts(self):
@@ -286,8 +271,6 @@ class Server:
         for participant in self.participants.values():
             participant.identities = {**participant.identities, self.name: self.id}
             participant.is_leaving = self.is_leaving
-            if self.drops_markers:
-                participant._may_lead = lambda: False  # release 0.3.0 would propose no markers
             site.tick(participant, self.site, self.intent, world.now)
             orders = participant.orders(world.now)
             for order in orders.items:
@@ -295,16 +278,9 @@ class Server:
             programs = [self.program(one.role) for one in participant.local_instances()]
             participant.observe(orders, tuple(one.inspected(world, participant.record) for one in programs), world.now)
 
-    def answer(self, world, message):
+    def answer(self, world, sent):
         """Respond to the coordinator."""
-        if self.is_older:
-            decisions = [one for some in message.decisions for one in some]
-            for one in decisions:
-                if one.mode:
-                    until_s = message.heard_s + one.lease_s if one.lease_s else 0.0
-                    self.grant(voting.Order(one.role, one.mode, one.active, until_s))
-            return activity.Answer(world.now, tuple(self.program(one.role).report(world) for one in decisions))
-        for report in message.reports:
+        for report in sent:
             record = report.vote.record
             if record.name not in self.participants:
                 self.participants[record.name] = voting.Participant(
@@ -312,8 +288,7 @@ class Server:
                 )
             self.receive(record.name, MIC, report, world.now)
         self.advance(world)
-        reports = tuple(self.report(one.vote.record.name, world.now) for one in message.reports)
-        return activity.Answer(world.now, (), reports=records.encode(reports))
+        return records.decode(records.encode(tuple(self.report(one.vote.record.name, world.now) for one in sent)))
 
 
 class World:
@@ -321,9 +296,9 @@ class World:
 
     kernel_enforces = True
 
-    def __init__(self, servers, places, *, position=False, older=(), seed=0):
+    def __init__(self, servers, places, *, position=False, seed=0):
         self.now, self.position, self.rng = 1000.0, position, random.Random(seed)
-        self.servers = {name: Server(name, is_older=name in older) for name in servers}
+        self.servers = {name: Server(name) for name in servers}
         self.places = places
         self.goal = document(servers, places, position=position)
         self.stranded, self.revoked = frozenset(), set()
@@ -370,7 +345,7 @@ class World:
     def _discover(self, server, name):
         """Poll the servers whose ids the record lacks."""
         own = server.participants[name]
-        for contact in () if server.drops_markers else list(site.unidentified_contacts(own, server.site, self.now)):
+        for contact in list(site.unidentified_contacts(own, server.site, self.now)):
             other = self.servers[contact.server]
             if other.acts and self.connected(server.name, other.name):
                 other.invited(self, name)
@@ -421,7 +396,7 @@ class World:
             for name, one in self.servers.items()
             if name not in self.revoked
         }
-        fleet = electorate.Fleet(contacts, {"north": tuple(self.servers)}, self.mic.can_vote, self.maintenance)
+        fleet = electorate.Fleet(contacts, {"north": tuple(self.servers)}, self.mic.responded, self.maintenance)
         requests = {name: request for name, (request, until) in self.requests.items() if until > self.now}
         groups = dict(self.announced)
         for name, one in self.mic.participants.items():
@@ -438,10 +413,10 @@ class World:
             if not server.is_held:
                 server.follow(self)
             if name in self.mic.sets_of and (not self.loss or self.rng.random() >= self.loss):
-                message = self.mic.message(name, server.run, self.now)
+                message = self.mic.reports_for(name, self.now)
                 answer = server.answer(self, message)
                 if not self.loss or self.rng.random() >= self.loss:
-                    self.mic.receive(name, server.run, message, answer, self.now)
+                    self.mic.receive(name, message, answer, self.now)
 
     def states(self):
         """What the coordinator shows for each instance."""
@@ -650,7 +625,7 @@ class World:
 
     def replace(self, name):
         """Expel a server, and let an empty machine join under the same name."""
-        old, new = self.servers[name], Server(name, is_older=False)
+        old, new = self.servers[name], Server(name)
         new.id, new.boot_id, self.faulty_at = f"{name} {self.now}", str(self.now), self.now
         for role in old.programs:
             new.program(role).restore()

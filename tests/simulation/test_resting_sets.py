@@ -17,7 +17,7 @@ class Steady:
         self.world = world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
         world.run(41)
         contacts = {name: records.Contact(name, one.id, one.address) for name, one in world.servers.items()}
-        self.fleet = electorate.Fleet(contacts, {"north": tuple(contacts)}, world.mic.can_vote, set())
+        self.fleet = electorate.Fleet(contacts, {"north": tuple(contacts)}, world.mic.responded, set())
         self.groups, self.requests = dict(world.announced), {}
         self.participant = world.mic.participants[SET]
         assert self.participant.silent_s("n1", world.now) == 0
@@ -30,8 +30,8 @@ class Steady:
 
     def report(self):
         world, server = self.world, self.world.servers["n2"]
-        message = world.mic.message("n2", server.run, world.now)
-        world.mic.receive("n2", server.run, message, server.answer(world, message), world.now)
+        message = world.mic.reports_for("n2", world.now)
+        world.mic.receive("n2", message, server.answer(world, message), world.now)
 
     def request(self):
         self.world.request(R2)
@@ -43,9 +43,6 @@ class Steady:
     def maintain(self):
         self.fleet = msgspec.structs.replace(self.fleet, maintenance={"n3"})
 
-    def downgrade(self):
-        self.world.mic.can_vote["n3"] = False
-
 
 def test_a_steady_set_rests_and_stays_polled_until_a_report_is_overdue():
     site = Steady()
@@ -54,7 +51,7 @@ def test_a_steady_set_rests_and_stays_polled_until_a_report_is_overdue():
     assert all(site.takes_a_step(coordinating.STEADY_S + turn / 4) for turn in range(4))
 
 
-@pytest.mark.parametrize("event", [Steady.report, Steady.request, Steady.edit, Steady.maintain, Steady.downgrade])
+@pytest.mark.parametrize("event", [Steady.report, Steady.request, Steady.edit, Steady.maintain])
 def test_any_input_ends_the_rest_immediately(event):
     site = Steady()
     event(site)

@@ -12,9 +12,9 @@ from coordinator.propagation.failover import (
     electorate,
     handovers,
     holders,
-    older,
     protection,
     records,
+    stored_holder,
     succession,
     voting,
 )
@@ -118,10 +118,10 @@ def test_the_runs_find_a_planted_fault(monkeypatch: pytest.MonkeyPatch, plant, s
     assert any(violation in one for one in found)
 
 
-def site(servers: int, *, position: bool = False, released: tuple[str, ...] = ()) -> standby_world.World:
+def site(servers: int, *, position: bool = False) -> standby_world.World:
     """With r1 active on n1, and r2 synced on n2."""
     names = tuple(f"n{number}" for number in range(1, servers + 1))
-    world = standby_world.World(names, (("n1",), ("n2",)), position=position, older=released)
+    world = standby_world.World(names, (("n1",), ("n2",)), position=position)
     world.run(25)
     assert sorted(world.states().values()) == ["active", "synced"]
     return world
@@ -218,18 +218,6 @@ def test_a_move_waits_until_the_link_to_its_standby_is_steady() -> None:
     assert active(world) == "n2"
 
 
-def test_with_an_older_server_the_coordinator_decides_alone() -> None:
-    world = site(3, released=("n2",))
-    fleet = electorate.Fleet({}, {}, world.mic.can_vote)
-    assert electorate.coordinator_dependency_reason(world.groups["group:g"], world.record, fleet).endswith("runs on n2")
-    world.mic_up = False
-    world.run(20)
-    assert active(world) is None
-    world.restart_mic()
-    world.run(6)
-    assert active(world) == "n1"
-
-
 def test_servers_that_cannot_reach_each_other_do_not_become_voters() -> None:
     world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
     world.cuts = {frozenset(pair) for pair in (("n1", "n2"), ("n1", "n3"))}
@@ -281,10 +269,10 @@ def test_the_coordinator_takes_over_from_voters_that_were_revoked() -> None:
 
 
 @pytest.mark.parametrize("is_stored", [True, False], ids=["after a downgrade", "first upgrade"])
-def test_the_holder_of_an_older_coordinator_is_preferred_to_the_order(is_stored: bool) -> None:
+def test_a_stored_holder_without_a_current_vote_is_preferred_to_the_order(is_stored: bool) -> None:
     world = standby_world.World(("n1", "n2"), (("n1",), ("n2",)))
     stale = records.Vote(records.Record("group:g", holder=standby.Instance("n1", "r1"), fence=3))
-    vote = older.resume_vote("group:g", stale if is_stored else None, R2)
+    vote = stored_holder.resume_vote("group:g", stale if is_stored else None, R2)
     world.mic = coordinating.Coordinator(1, {"group:g": vote}, world.now)
     world.run(10)
     assert active(world) == "n2"
@@ -316,9 +304,9 @@ def test_a_new_group_at_an_offline_site_raises_no_alarm() -> None:
     world.partition([MIC])
     world.change((("n1",), ("n2",)), stop_s=4.0)
     world.run(60)
-    record, fleet = world.mic.participants["group:g"].record, electorate.Fleet({}, {}, world.mic.can_vote)
+    record = world.mic.participants["group:g"].record
     assert (active(world), state(world)) == ("n2", "unknown")
-    assert electorate.coordinator_dependency_reason(world.groups["group:g"], record, fleet) == ""
+    assert electorate.coordinator_dependency_reason(world.groups["group:g"], record) == ""
 
 
 def test_an_offline_site_does_not_guess_which_of_two_used_disks_is_current() -> None:
@@ -372,17 +360,6 @@ def test_the_runs_find_an_empty_holder_if_markers_are_ignored(monkeypatch: pytes
     monkeypatch.setattr(copies, "has_data", lambda *_arguments: True)
     with pytest.raises(standby_world.ViolationError, match="without its data"):
         lose(site(2), "wiped")
-
-
-def test_markers_survive_a_voter_that_drops_them() -> None:
-    world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
-    world.servers["n3"].drops_markers = True
-    world.run(30)
-    serial = world.record.serial
-    world.run(20)
-    assert world.record.serial == serial
-    lose(world, "wiped")
-    assert active(world) is None
 
 
 def test_a_holder_that_keeps_crashing_after_a_power_cut_is_replaced() -> None:
@@ -511,21 +488,6 @@ def test_the_state_of_a_group_follows_its_instances() -> None:
     world.power("n2", on=True)
     world.run(30)
     assert [*states, state(world)] == ["protected", "unprotected", "unknown", "no_active"]
-
-
-def test_a_group_on_agents_of_release_0_3_settles_and_is_protected_from_a_replaced_machine() -> None:
-    world = standby_world.World(("n1", "n2"), (("n1",), ("n2",)))
-    for server in world.servers.values():
-        server.drops_markers = True
-    world.run(30)
-    serial = world.record.serial
-    world.run(20)
-    assert (world.record.serial, state(world)) == (serial, "protected")
-    world.is_exempt = True
-    world.replace("n1")
-    world.servers["n1"].drops_markers = True
-    world.run(45)
-    assert active(world) == "n2"
 
 
 def test_a_new_machine_counts_as_a_voter_for_a_server_that_knew_its_predecessor() -> None:

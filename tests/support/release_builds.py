@@ -20,13 +20,12 @@ PYTHON = str(pathlib.Path(sys.executable).resolve())
 """An interpreter without the packages of the checkout."""
 LEFT_OUT = ("aetcd", "grpcio", "protobuf", "pydantic")
 """Optional packages that would double the time of every transfer."""
-UPGRADABLE = (releases.V0_4, releases.V0_5, releases.V0_7)
-"""The releases that upgrade themselves while a branch is offline. Release 0.6.0 has a test of its own."""
+TOO_OLD = releases.ALL[-2]
+"""The newest release whose servers are refused."""
 _BUILD_QUICKLY = """
 from distribution import archive, wheels
 wheels.EXTRAS = ("speed",)
-if archive.write.__defaults__:  # the level of compression, from 0.5.0 on
-    archive.write.__defaults__ = (1,)
+archive.write.__defaults__ = (1,)  # the level of compression
 import distribution.__main__
 """
 
@@ -98,6 +97,6 @@ class Builder:
 
 if __name__ == "__main__":
     wheels.fetch(CHECKOUT, WHEELS, [pinned()[1], PLATFORM])
-    released(releases.V0_4, "/usr/bin/python3")
-    for one in (*UPGRADABLE, releases.V0_6, releases.V0_11):
+    released(releases.PREVIOUS, "/usr/bin/python3")
+    for one in (releases.PREVIOUS, TOO_OLD):
         released(one)

@@ -160,7 +160,7 @@ def read_traced(
             else (None, None, None)
         )
         has_keep = any(isinstance(one := part.value.get("rollout"), dict) and "keep" in one for part in parts)
-        document = None if document is None else rollout_settings.for_older_servers(document, has_keep=has_keep)
+        document = None if document is None else rollout_settings.to_stored_form(document, has_keep=has_keep)
         for finding in filter(None, (part.format_finding for part in parts)):
             collector.add(finding)
         return TracedReading(

@@ -24,12 +24,12 @@ from coordinator.propagation.failover import (
     electorate,
     explanations,
     naming,
-    older,
     protection,
     records,
+    stored_holder,
     succession,
 )
-from coordinator.propagation.protocol import activity, orders
+from coordinator.propagation.protocol import activity
 from coordinator.store import commands
 from tiercast.api import group_states
 from tiercast.common import limits, redaction
@@ -44,6 +44,7 @@ operations.
 """
 EVENT = group_events.KIND
 _LOG = logs.Log("mic.active")
+_Reports = tuple[records.Report, ...]
 _SharedRequest = server_requests.SharedRequest[activity.Decisions]
 
 
@@ -75,7 +76,6 @@ class ActiveRoles:
         self._events = group_events.GroupEvents(ctx)
         self._revisions = live_groups.LiveGroups(ctx)
         self._fleet: tuple[object, object, electorate.Fleet] | None = None
-        self._boots: dict[names.ServerName, int] = {}
         self._polled_at: dict[names.ServerName, float] = {}
         self._polling: set[names.ServerName] = set()
         self._next_turn = 0.0
@@ -123,17 +123,17 @@ class ActiveRoles:
             is_urgent = any(name in changed or machine.participants[name].is_decision_in_progress for name in sets)
             is_due = is_urgent or is_poll_due(self._polled_at.get(server, 0.0), now, is_steady=is_steady)
             if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
-                messages[server] = (boot, machine.message(server, boot, now))
+                messages[server] = (boot, machine.reports_for(server, now))
         await self._store()
-        self._publish(standby_groups, fleet)
+        self._publish(standby_groups)
         shared = self._shared_requests(messages, fleet)
-        for server, (boot, message) in messages.items():
+        for server, (_, reports) in messages.items():
             self._polling.add(server)
             self._polled_at[server] = now
-            tasks.start_soon(self._poll, fleet.contacts[server], boot, message, shared.get(server))
+            tasks.start_soon(self._poll, fleet.contacts[server], reports, shared[server])
         await self._events.record(failover_state.groups)
 
-    def _publish(self, standby_groups: Mapping[str, standby.StandbyGroup], fleet: electorate.Fleet) -> None:
+    def _publish(self, standby_groups: Mapping[str, standby.StandbyGroup]) -> None:
         """Make the state of the standby groups available to migrations and to requests, under their current names."""
         ctx, failover_state = self._ctx, self._ctx.component(failover.FailoverState)
         current, known, self._described = self._names, self._described, {}
@@ -142,7 +142,7 @@ class ActiveRoles:
                 name, rest = current.set(identity), self._machine.resting.get(identity)
                 one = known.get(name)
                 if one is None or rest is None or one.rest is not rest:
-                    one = self._describe(identity, standby_groups.get(identity), fleet)
+                    one = self._describe(identity, standby_groups.get(identity))
                 self._described[name] = one
         described = self._described.items()
         failover_state.sets = {name: (one.record, one.view) for name, one in described}
@@ -170,9 +170,7 @@ class ActiveRoles:
             )
             ctx.views_changed()
 
-    def _describe(
-        self, identity: str, standby_group: standby.StandbyGroup | None, fleet: electorate.Fleet
-    ) -> _GroupDescription:
+    def _describe(self, identity: str, standby_group: standby.StandbyGroup | None) -> _GroupDescription:
         current, participant = self._names, self._machine.participants[identity]
         record = current.record(participant.record)
         view = current.view(participant.view(self._ctx.clock.monotonic()))
@@ -187,11 +185,9 @@ class ActiveRoles:
             explanations.wait_reason(record, view, intent),
             (
                 site,
-                "" if standby_group is None else electorate.coordinator_dependency_reason(standby_group, record, fleet),
+                "" if standby_group is None else electorate.coordinator_dependency_reason(standby_group, record),
             ),
-            protection.describe(
-                record, protection.mark_missing_sync_commands(view, self._ctx.state.expanded), site or ""
-            ),
+            protection.describe(record, view, site or ""),
         )
 
     # --- the document and the servers -------------------------------------------------------------------------------
@@ -235,10 +231,7 @@ class ActiveRoles:
             for name, site in sorted(topology.site_by_server(document).items()):
                 if expansion.control_address(document.servers[name]) != model.AUTO:  # voters connect to each other
                     by_site.setdefault(site, []).append(name)
-            self._fleet = content, expanded, electorate.Fleet(contacts, by_site, self._machine.can_vote)
-        for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
-            if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:
-                del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
+            self._fleet = content, expanded, electorate.Fleet(contacts, by_site, self._machine.responded)
         in_maintenance, known = self._ctx.convergence.in_maintenance, self._fleet[2].contacts
         maintenance = {
             name for name in self._machine.sets_of if name in known and known[name].server_id in in_maintenance
@@ -252,44 +245,23 @@ class ActiveRoles:
         return None if facts is None or facts.ack is None else facts.ack.epoch.boot
 
     def _shared_requests(
-        self, messages: Mapping[names.ServerName, tuple[int, coordinating.Message]], fleet: electorate.Fleet
+        self, messages: Mapping[names.ServerName, tuple[int, _Reports]], fleet: electorate.Fleet
     ) -> dict[names.ServerName, _SharedRequest]:
-        """Return one request for each group of servers that get the same reports, and that accept a shared request."""
+        """Return one request for each group of servers that get the same reports."""
         groups: dict[tuple[str, ...], list[names.ServerName]] = {}
         for server in messages:
-            ack = self._ctx.servers.ack(fleet.contacts[server].server_id)
-            if ack is not None and ack.max_protocol >= activity.SHARED_PROTOCOL and self._machine.can_vote.get(server):
-                groups.setdefault(tuple(self._machine.sets_of[server]), []).append(server)
+            groups.setdefault(tuple(self._machine.sets_of[server]), []).append(server)
         shared: dict[names.ServerName, _SharedRequest] = {}
         for servers in groups.values():
             agents = [(fleet.contacts[server].server_id, messages[server][0]) for server in servers]
             shared |= dict.fromkeys(servers, _shared_request(agents, messages[servers[0]][1]))
         return shared
 
-    async def _poll(
-        self,
-        contact: records.Contact,
-        boot: int,
-        message: coordinating.Message,
-        shared: _SharedRequest | None,
-    ) -> None:
-        ctx, server = self._ctx, contact.server
-        decisions = tuple(decision for group_decisions in message.decisions for decision in group_decisions)
-
-        def request(server_id: names.ServerId, _boot: int, number: orders.CommandSequenceNumber) -> activity.Decisions:
-            # `heard_s` is valid only for the run of the agent that `boot` identifies.
-            return activity.Decisions(
-                server_id, boot, number, message.heard_s, decisions, reports=records.encode(message.reports)
-            )
-
-        answer = await ctx.servers.try_call(operations.ACTIVITY, contact.server_id, shared or request, ANSWER_S)
-        self._polling.discard(server)
-        if isinstance(answer, server_requests.Failure):
-            if answer.is_unsupported:  # release 0.1.0 does not know the request
-                self._machine.can_vote[server], self._boots[server] = False, boot
-            return
-        self._boots[server] = boot
-        self._machine.receive(server, boot, message, answer, ctx.clock.monotonic())
+    async def _poll(self, contact: records.Contact, sent: _Reports, request: _SharedRequest) -> None:
+        answer = await self._ctx.servers.try_call(operations.ACTIVITY, contact.server_id, request, ANSWER_S)
+        self._polling.discard(contact.server)
+        if not isinstance(answer, server_requests.Failure) and answer.reports is not None:
+            self._machine.receive(contact.server, sent, records.decode(answer.reports), self._ctx.clock.monotonic())
 
     # --- the store --------------------------------------------------------------------------------------------------
 
@@ -303,7 +275,7 @@ class ActiveRoles:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             _LOG.warning("cannot read the stored votes about standbys", reason=redaction.reason(error))
         votes = {
-            name: older.resume_vote(name, self._stored.get(name), holders.get(name))
+            name: stored_holder.resume_vote(name, self._stored.get(name), holders.get(name))
             for name in {*self._stored, *holders}
         }
         run = ctx.state.version.generation << 32 | leader.term
@@ -361,12 +333,12 @@ def is_poll_due(polled_at: float, now: float, *, is_steady: bool) -> bool:
     return (now + lead_s) // limits.HEARTBEAT_S > (polled_at + lead_s) // limits.HEARTBEAT_S
 
 
-def _shared_request(agents: Sequence[tuple[names.ServerId, int]], message: coordinating.Message) -> _SharedRequest:
-    """Return the request that carries `message` to several agents, each given by its server's id and its
+def _shared_request(agents: Sequence[tuple[names.ServerId, int]], sent: _Reports) -> _SharedRequest:
+    """Return the request that carries reports to several agents, each given by its server's id and its
     boot counter.
     """
     (server_id, boot), *others = agents
-    reports = records.encode(message.reports)
+    reports = records.encode(sent)
     return server_requests.SharedRequest(
         lambda _server_id, _boot, number: activity.Decisions(
             server_id, boot, number, 0.0, (), reports=reports, others=tuple(others)
@@ -377,8 +349,7 @@ def _shared_request(agents: Sequence[tuple[names.ServerId, int]], message: coord
 def _vote_operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
     """Return the writes that store the coordinator's vote on which instance of a standby group is active.
 
-    The writes also store the active instance in the format of release 0.2.0, in case a coordinator of that release
-    becomes the leader.
+    The writes also store the active instance, which `stored_holder.resume_vote` compares with the vote.
     """
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))

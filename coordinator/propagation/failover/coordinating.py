@@ -5,14 +5,13 @@ server, and it does no I/O.
 The caller must store `Coordinator.votes` durably before it sends a message that `Coordinator.message` has returned.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import electorate, older, records, succession, voting
-from coordinator.propagation.protocol import activity
+from coordinator.propagation.failover import electorate, records, succession, voting
 from tiercast.common import limits
 
 STEADY_S = limits.HEARTBEAT_S + 0.5
@@ -28,19 +27,6 @@ class IdlePeriod(msgspec.Struct, frozen=True):
     servers: set[names.ServerName]
 
 
-class Message(msgspec.Struct, frozen=True):
-    """The coordinator's failover message for one server. It contains the coordinator's report on each of the
-    server's failover sets. For servers of release 0.2.0, it also contains the same information as plain decisions.
-    """
-
-    reports: tuple[records.Report, ...]
-    decisions: tuple[tuple[activity.ModeDecision, ...], ...]
-    """For each report in this message, the same information as plain decisions, which servers of release 0.2.0
-    understand.
-    """
-    heard_s: float
-
-
 class Coordinator:
     """The coordinator's state machine for all failover sets."""
 
@@ -52,13 +38,12 @@ class Coordinator:
         self.participants = {
             name: voting.Participant(records.COORDINATOR, run, vote, now) for name, vote in votes.items()
         }
-        self.can_vote: dict[names.ServerName, bool] = {}
+        self.responded: set[names.ServerName] = set()
         self.sets_of: dict[names.ServerName, list[str]] = {}
         """The servers to poll, each with the failover sets that it takes part in."""
         self.resting: dict[str, IdlePeriod] = {}
         """The steady sets, for which nothing has changed since their last step."""
         self._fleet: electorate.Fleet | None = None
-        self._older: dict[names.ServerName, tuple[records.Stamp, dict[names.RoleName, str]]] = {}
         self._informed: set[tuple[names.ServerName, str, records.Version]] = set()
 
     @property
@@ -81,7 +66,7 @@ class Coordinator:
             self.participants[name] = voting.Participant(records.COORDINATOR, self._run, vote, now)
         owners = {instance: name for name, owner in self.participants.items() for instance in owner.record.instances}
         resting = self.resting if fleet == self._fleet else {}
-        self._fleet = msgspec.structs.replace(fleet, can_vote=dict(fleet.can_vote))
+        self._fleet = msgspec.structs.replace(fleet, responded=set(fleet.responded))
         self.sets_of, self.resting = {}, {}
         for name, participant in self.participants.items():
             standby_group, rest = contests.get(name), resting.get(name)
@@ -97,31 +82,19 @@ class Coordinator:
             for server in rest.servers:
                 self.sets_of.setdefault(server, []).append(name)
 
-    def message(self, server: names.ServerName, boot: int, now: float) -> Message:
-        """Return the next failover message for a server. `boot` is the current boot counter of the server's agent."""
-        reports = tuple(self.participants[name].report(now) for name in self.sets_of.get(server, ()))
-        last_stamp, states = self._older.get(server, (None, {}))
-        if last_stamp is not None and last_stamp[0] != boot:
-            last_stamp, states = None, {}  # its clock may have restarted
-        decisions = tuple(older.to_legacy_decisions(report, server, states, last_stamp) for report in reports)
-        return Message(reports, decisions, 0.0 if last_stamp is None else last_stamp[1])
+    def reports_for(self, server: names.ServerName, now: float) -> tuple[records.Report, ...]:
+        """Return the coordinator's report on each of a server's failover sets."""
+        return tuple(self.participants[name].report(now) for name in self.sets_of.get(server, ()))
 
-    def receive(self, server: names.ServerName, boot: int, sent: Message, answer: activity.Answer, now: float) -> None:
-        """Handle a server's response to the failover message `sent`."""
+    def receive(
+        self, server: names.ServerName, sent: Sequence[records.Report], reports: Sequence[records.Report], now: float
+    ) -> None:
+        """Handle the `reports` with which a server has responded to the coordinator's reports `sent`."""
         for name in self.sets_of.get(server, ()):
             if self.resting.pop(name, None) is not None:
                 self.participants[name].view(now)  # the standbys count as synced until the new report
-        self.can_vote[server] = answer.reports is not None
-        if answer.reports is not None:
-            self._older.pop(server, None)
-            reports = records.decode(answer.reports)
-        else:
-            self._older[server] = ((boot, answer.at_s), {status.role: status.mode for status in answer.roles})
-            reports = tuple(
-                older.report(sent_report.vote.record, server, boot, decisions, answer)
-                for sent_report, decisions in zip(sent.reports, sent.decisions, strict=True)
-            )
-        sent_records = {sent_report.vote.record.name: sent_report.vote.record for sent_report in sent.reports}
+        self.responded.add(server)
+        sent_records = {sent_report.vote.record.name: sent_report.vote.record for sent_report in sent}
         for name in sent_records.keys() - {report.vote.record.name for report in reports}:
             if any(instance.server == server for instance in sent_records[name].instances):
                 self.participants[name].declined_at[server] = now

@@ -66,20 +66,6 @@ def without_marker(record: records.Record, instance: standby.Instance) -> record
     return replace(record, copies=tuple(copy for copy in record.copies or () if copy.instance != instance))
 
 
-def restore_markers(new: records.Record, vote: records.Vote) -> records.Record:
-    """Return the record `new` with the markers that a participant knows from its own `vote`, if `new` has lost its
-    markers. That happens whenever a participant of release 0.3.0 proposes or forwards a record.
-    """
-    old, proposal = vote.record, vote.proposal
-    if proposal is not None and proposal.copies is not None and replace(proposal, copies=None, motive="") == new:
-        return proposal
-    if new.copies is not None or not old.copies or new.holder is None:
-        return new
-    kept = replace(new, copies=update_copies(replace(new, copies=old.copies), ()))
-    is_chosen_freely = new.fence != old.fence and new.cause in {records.FIRST, records.FORCED}
-    return without_marker(kept, new.holder) if is_chosen_freely else kept
-
-
 class MarkerScheduler:
     """Decides when a server writes the marker of one of its instances."""
 

@@ -14,7 +14,7 @@ The members, their addresses and the lease follow the revisions that the servers
 active document.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -22,7 +22,6 @@ from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import records, succession, voting
 from coordinator.propagation.protocol import activity
-from tiercast.common import wording
 
 SERVERS = 5
 """The maximum number of voting servers. More voters would add traffic without protecting against any likely
@@ -39,8 +38,8 @@ class Fleet(msgspec.Struct, frozen=True):
     contacts: Mapping[names.ServerName, records.Contact]
     """The servers that are members of the system. A server that was revoked is missing."""
     by_site: Mapping[names.SiteName, Sequence[names.ServerName]]
-    can_vote: Mapping[names.ServerName, bool]
-    """For each server that has responded, whether its Tiercast release supports voting."""
+    responded: Collection[names.ServerName]
+    """The servers that have responded to a failover report."""
     maintenance: Container[names.ServerName] = ()
     """The servers that are in maintenance."""
 
@@ -58,7 +57,7 @@ def voter_candidates(
         for server in (*known, *on_site):
             if len(servers) >= SERVERS:
                 break
-            if server in fleet.contacts and fleet.can_vote.get(server, True) and standby_group.may_vote(server):
+            if server in fleet.contacts and standby_group.may_vote(server):
                 servers[server] = None
     return tuple(servers)
 
@@ -125,7 +124,7 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
     coordinator.tick(now, intent)
 
 
-def coordinator_dependency_reason(standby_group: standby.StandbyGroup, record: records.Record, fleet: Fleet) -> str:
+def coordinator_dependency_reason(standby_group: standby.StandbyGroup, record: records.Record) -> str:
     """Return why a failover set depends on the coordinator, or an empty string if it does not.
 
     In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
@@ -133,11 +132,6 @@ def coordinator_dependency_reason(standby_group: standby.StandbyGroup, record: r
     """
     if record.is_voted_by_site_servers or not standby_group.lease_s:
         return ""
-    older = sorted(
-        {instance.server for instance in standby_group.instances if not fleet.can_vote.get(instance.server, True)}
-    )
-    if older:
-        return f"an older release of Tiercast runs on {wording.listing(older)}"
     if standby_group.site is None:
         return "its instances are on several sites"
     if record.holder is None or record.former_lease_s == records.INDEFINITE:
@@ -212,7 +206,7 @@ def _contacts(
     contacts = []
     for server in sorted({*servers, *record.settings.voters, *holder}):
         contact = fleet.contacts.get(server)
-        if contact is not None and fleet.can_vote.get(server, server in old):
+        if contact is not None and (server in fleet.responded or server in old):
             contacts.append(contact if contact.address else old.get(server, contact))
     return tuple(contacts)
 
@@ -238,11 +232,7 @@ def _voters(
     holder_report = coordinator.report(now) if is_local else coordinator.recent_report(record.holder.server, now)
     if holder_report is None or record.holder.server in holder_report.departed:
         return old
-    if (
-        standby_group.site is None
-        or not standby_group.lease_s
-        or not all(fleet.can_vote.get(server, True) for server in instance_servers)
-    ):
+    if standby_group.site is None or not standby_group.lease_s:
         return (records.COORDINATOR,)
     usable = [
         server
@@ -282,7 +272,7 @@ def _can_remove_set(
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
-    """Return whether so many failover voters were revoked, replaced or downgraded that the remaining voters cannot form
+    """Return whether so many failover voters were revoked or replaced that the remaining voters cannot form
     a majority.
 
     The result is False while any remaining voter is unreachable.
@@ -291,7 +281,6 @@ def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float)
     left = [
         voter
         for voter in voters
-        if voter == records.COORDINATOR
-        or (voter in fleet.contacts and fleet.can_vote.get(voter, True) and not coordinator.is_replaced_machine(voter))
+        if voter == records.COORDINATOR or (voter in fleet.contacts and not coordinator.is_replaced_machine(voter))
     ]
     return 2 * len(left) <= len(voters) and set(left) <= set(coordinator.reachable(now))

@@ -56,7 +56,6 @@ def _step_down_reason(record: records.Record, holder: evidence.ObservedInstance,
         return holders.LOST_DATA
     if record.member(record.holder) is None or holder_state.placement == activity.ABSENT:
         return holders.REMOVAL
-    # Before release 0.4.0, a role host reports an unclean stop as a crash until it has started the program again.
     if holder_state.failing or (holder_state.crashed and (record.started or record.cause != holders.RESTART)):
         return holders.CRASH
     is_stopping = record.holder.server in view.departed and holder_state.placement != activity.PLAIN
@@ -153,7 +152,6 @@ def takeover_obstacle(record: records.Record, view: evidence.View) -> str:
         return ""
     if problem := _unclean_stop_reason(old):
         return f"{holder} did not stop cleanly ({problem})"
-    # Before release 0.4.0, a role host measures no position when its role stops.
     if old.position is not None or (new.told.position is not None and not record.motive):
         return _position_problem(holder, old, successor, new.told)
     if new.cut_off:

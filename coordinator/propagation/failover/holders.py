@@ -81,8 +81,7 @@ def first_holder_candidates(
     if active := [one for one in instances if view.mode(one) == activity.ACTIVE]:
         return active[:1]
     known = {one: view.seen[one].told for one in instances if view.mode(one) != activity.UNKNOWN}
-    # Without a holder, `synced` lists the instances of the previous revision, or the choice of a coordinator of
-    # release 0.2.0.
+    # Without a holder, `synced` lists the instances of the previous revision, or the holder that was stored.
     incumbents = [one for one in instances if one in record.synced]
     if len(incumbents) == 1 and incumbents[0] in known and known[incumbents[0]].has_run:
         return incumbents

@@ -4,7 +4,7 @@ module does no I/O.
 
 from msgspec.structs import replace
 
-from coordinator.config import expansion, standby
+from coordinator.config import standby
 from coordinator.propagation.failover import explanations, records, succession
 from coordinator.propagation.protocol import activity
 from tiercast.api import group_states
@@ -22,18 +22,6 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
     if record.holder is None or state == group_states.NO_ACTIVE:
         return group
     return replace(group, active=record.holder.role, active_server=record.holder.server)
-
-
-def mark_missing_sync_commands(view: succession.View, expanded: expansion.Expanded) -> succession.View:
-    """Mark the instances whose roles have no `synced` command, which agents before release 0.5.0 do not report. The
-    view must use the roles' current names.
-    """
-    seen = dict(view.seen)
-    for instance, one in view.seen.items():
-        placed = expanded.roles.get(instance.role)
-        if placed is not None and "standby" in placed.params and not placed.params.get("synced"):
-            seen[instance] = replace(one, told=replace(one.told, unchecked=True))
-    return replace(view, seen=seen)
 
 
 def _state(record: records.Record, view: succession.View) -> tuple[str, str]:

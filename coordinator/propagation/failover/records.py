@@ -108,7 +108,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     failure: str = ""
     """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
     copies: tuple[DataCopy, ...] | None = None
-    """The data of the lease holder and of the synced standbys. Release 0.3.0 drops this field and the next one."""
+    """The data of the lease holder and of the synced standbys."""
     motive: str = ""
     """Why `successor` takes over, unless the handover is a switchover or a move."""
 

@@ -74,7 +74,7 @@ def unidentified_contacts(participant: voting.Participant, site: Site, now: floa
     servers: Sequence[names.ServerName] = [instance.server for instance in standby_group.instances]
     if record.holder is not None and record.holder.server == participant.me:
         everyone = {name: records.Contact(name, names.ServerId(""), "") for name in site.addresses}
-        fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, {})
+        fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, frozenset())
         servers = electorate.voter_candidates(standby_group, record, fleet)
     known = _servers_with_valid_id(record, site)
     for server in dict.fromkeys(servers):
@@ -147,7 +147,7 @@ def _settings(participant: voting.Participant, site: Site, now: float) -> record
     for server, server_id in participant.identities.items():
         if server in site.addresses and server_id not in site.revoked:
             contacts.setdefault(server, records.Contact(server, server_id, site.addresses[server]))
-    fleet = electorate.Fleet(contacts, {site.name: sorted(contacts)}, dict.fromkeys(contacts, True))
+    fleet = electorate.Fleet(contacts, {site.name: sorted(contacts)}, frozenset(contacts))
     added = [] if standby_group is None else electorate.members(standby_group)
     members = (*old.members, *(one for one in added if record.member(one.instance) is None))
     current = standby.StandbyGroup(record.name, (), {}, old.lease_s, site=site.name)

@@ -442,7 +442,6 @@ class Participant:
                 yield server, received.report.vote
 
     def _learn(self, new: records.Record, now: float) -> None:
-        new = copies.restore_markers(new, self.vote)
         old, self.vote, self._ballot = self.record, records.Vote(new), records.NO_BALLOT
         if (new.successor, new.fence) != (old.successor, old.fence):
             self._handover_at, self._stopped_at = now, math.inf

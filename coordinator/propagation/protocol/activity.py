@@ -4,9 +4,7 @@ server's response. This module does no I/O.
 A message names the server agents that it is for, and becomes invalid for an agent that restarts. An agent accepts each
 message at most once, and only in ascending order of message number.
 
-A message carries the reports of `failover.voting`. For agents of release 0.2.0, it also carries plain decisions.
-The lease in a plain decision starts at a time that the server itself has reported, so a delayed message shortens
-the lease and never extends it.
+A message carries the reports of `failover.voting`.
 """
 
 import msgspec
@@ -17,8 +15,6 @@ from coordinator.propagation.protocol import orders
 
 KIND = "activity"
 """The object kind under which the coordinator's failover message is signed. It differs from every `objects.Kind`."""
-SHARED_PROTOCOL = 6
-"""The first protocol version in which an agent reads `Decisions.others`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
 """The mode that is reported for an instance whose real mode is not known. Such an instance may be active."""
@@ -36,19 +32,12 @@ ABSENT: the server does not run the role.
 
 
 class ModeDecision(msgspec.Struct, frozen=True, array_like=True):
-    """The coordinator's decision that one role on a server must be active, be a standby or stop."""
+    """The type of the reserved field `Decisions.roles`."""
 
     role: names.RoleName
     mode: str
-    """The mode that the instance must be in: `active`, `standby` or `stopped`. If it is empty, the instance
-    continues as it is and only reports its state.
-    """
     active: str = ""
-    """For a standby, the address of the active instance."""
     lease_s: float = 0.0
-    """The length of the lease, counted from `Decisions.heard_s`. If it is 0, the lease lasts until the next
-    decision.
-    """
 
 
 class ActiveInstanceNotice(msgspec.Struct, frozen=True, array_like=True):
@@ -73,19 +62,17 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     """The boot counter of the server agent, as the coordinator knows it."""
     number: orders.CommandSequenceNumber
     heard_s: float
-    """The `Answer.at_s` of the server's last response, or 0 if the server has not responded yet."""
     roles: tuple[ModeDecision, ...]
+    """This field and the one before it are reserved."""
     followed: tuple[ActiveInstanceNotice, ...] | None = None
     """The active instance of every failover set that the server's programs refer to. None tells the server to keep
     the values that it has.
     """
     reports: bytes | None = None
-    """The coordinator's `failover.records.Report` for each failover set. A server agent that supports these
-    reports ignores `roles`.
-    """
+    """The coordinator's `failover.records.Report` for each failover set."""
     others: tuple[tuple[names.ServerId, int], ...] = ()
     """The id and the boot counter of each further server agent for which the message is valid. The servers of a set
-    thus share one signature. Agents before protocol 6 ignore this field.
+    thus share one signature.
     """
 
 
@@ -109,13 +96,9 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     was_active: bool = False
     """Whether the program's data was last used by an active instance."""
     follows: str = ""
-    """For a standby, the address of the active instance that it replicates from. Older Tiercast releases do not
-    report this address.
-    """
+    """For a standby, the address of the active instance that it replicates from."""
     marker: standby.Marker | None = None
-    """The marker that is stored with the instance's data. Releases before 0.4.0 report neither this field nor the
-    following ones.
-    """
+    """The marker that is stored with the instance's data."""
     has_run: bool | None = None
     """Whether the program has ever run on this machine."""
     planned: bool = False
@@ -134,9 +117,7 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     secrets: int = 0
     """A checksum of the names and versions of the role's secrets."""
     unchecked: bool = False
-    """Whether the role has no `synced` command. Releases before 0.5.0 report neither this field nor the
-    following ones.
-    """
+    """Whether the role has no `synced` command."""
     size_bytes: int = 0
     """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
     setback_s: float = 0.0
@@ -150,7 +131,7 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     is_home: bool = False
     """Whether the running revision places the role on this server, rather than only its `standby_on` instance."""
     declares_data: bool = True
-    """Whether the role's parameters say that the program keeps data. Releases before 0.6.0 assume that it does."""
+    """Whether the role's parameters say that the program keeps data."""
 
     @property
     def is_synced(self) -> bool:
@@ -159,14 +140,12 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """A server's response to the coordinator's failover message (`Decisions`). The server first stores the message,
-    and then reports the state of each role that the message lists.
-    """
+    """A server's response to the coordinator's failover message (`Decisions`)."""
 
     at_s: float
-    """The time on the server's own clock just before the server read the states of its roles."""
     roles: tuple[InstanceReport, ...]
+    """This field and the one before it are reserved."""
     follows: bool = False
     """Whether the server has stored `Decisions.followed`."""
     reports: bytes | None = None
-    """The server's `failover.records.Report` for each set; None from an agent of release 0.2.0."""
+    """The server's `failover.records.Report` for each set, or None if the message had no reports."""

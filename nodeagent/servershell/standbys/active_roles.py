@@ -94,30 +94,6 @@ def summarize_workers(nodes: Iterable[node.Node]) -> tuple[WorkerSummary, ...]:
     )
 
 
-def apply_legacy_decisions(
-    layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], decisions: activity.Decisions
-) -> activity.Answer:
-    """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
-    holding a vote. Return the states of the affected instances.
-    """
-    at_s, instances = active_state.now_s(), []
-    for decision in decisions.roles:
-        until_s = decisions.heard_s + decision.lease_s if decision.lease_s else 0.0
-        order = voting.Order(decision.role, decision.mode, decision.active, until_s)
-        applies = decision.mode and (decisions.heard_s or not decision.lease_s)
-        if applies and not write_grant(layout, present, order):
-            instances.append(
-                activity.InstanceReport(
-                    decision.role,
-                    activity.UNKNOWN,
-                    detail="the server cannot write the file that sets the instance's mode",
-                )
-            )
-        else:
-            instances.append(instance_state(layout, present, decision.role))
-    return activity.Answer(at_s, tuple(instances))
-
-
 def record_active(
     layout: settings.ServerDirectoryLayout, active: Iterable[activity.ActiveInstanceNotice], *, complete: bool
 ) -> bool:

@@ -173,7 +173,7 @@ class Failover:
         """
         own = self._machine.admission
         if decisions.reports is None or own is None:
-            answer = await self.votes.apply_legacy_decisions(decisions)
+            answer = activity.Answer(0.0, ())
         else:
             reports = records.decode(decisions.reports)
             before = [participant.vote for participant in self.votes.participants.values()]

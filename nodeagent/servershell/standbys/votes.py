@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import anyio
 import anyio.to_thread
 import msgspec
-from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import expansion, standby
@@ -47,16 +46,11 @@ class StoredVotes(msgspec.Struct, frozen=True):
     server: str = ""
     votes: tuple[records.Vote, ...] = ()
     suspended: frozenset[str] = frozenset()
-    """The failover sets for which a coordinator of release 0.2.0, rather than a vote, decides which instance is
-    active.
-    """
+    """The failover sets whose votes release 0.2.0 has overruled. They count again after the coordinator's report."""
     server_id: str = ""
     run: int = 0
-    """The last run of the server agent that has kept these votes up to date."""
     outdated: frozenset[str] = frozenset()
-    """The failover sets whose votes have missed a run of the agent, because the server was downgraded to a release
-    that does not vote. That release obeyed the coordinator, so the votes no longer overrule a coordinator of 0.2.0.
-    """
+    """This field and the one before it are reserved."""
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -101,8 +95,6 @@ class Votes:
         self._server, self._suspended = self._stored.server, set(self._stored.suspended)
         me, now = names.ServerName(self._server), active_state.now_s()
         self.participants = {vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes}
-        was_downgraded = 0 < self._stored.run < run - 1
-        self._outdated = set(self.participants if was_downgraded else self._stored.outdated)
         self._roles: set[names.RoleName] = set()
         self._unwritable: set[str] = set()
         self._markings: dict[tuple[str, names.RoleName], copies.MarkerScheduler] = {}
@@ -145,7 +137,6 @@ class Votes:
                 self._add_participant(record, now)
             if (participant := self.participants.get(record.name)) is not None:
                 self._suspended.discard(record.name)
-                self._outdated.discard(record.name)
                 if self.intents.get(record.name, succession.NO_INTENT).settings is not None:
                     del self.intents[record.name]
                 participant.receive(records.COORDINATOR, report, now)
@@ -161,7 +152,7 @@ class Votes:
                 continue
             roles = [one.role for one in standby_group.instances if one.server == revision.server]
             if any(active_roles.has_grant(self._layout, self._worker_summaries(), role) for role in roles):
-                continue  # another set, or a coordinator of release 0.2.0, still controls the instance
+                continue  # another set still controls the instance
             if revision.server != self._server:
                 self._server, self.participants, known = revision.server, {}, None
             self._add_participant(
@@ -207,36 +198,6 @@ class Votes:
                     participant.receive(contact.server, report, active_state.now_s())
                     changed = changed or participant.vote is not before
         return changed
-
-    async def apply_legacy_decisions(self, decisions: activity.Decisions) -> activity.Answer:
-        """Apply the failover decisions of a coordinator that runs release 0.2.0. Such a coordinator chooses the
-        active instances itself instead of holding a vote.
-
-        The servers of a site may already have elected a program's active instance. In that case, this server
-        ignores the coordinator's decisions for the program until the coordinator chooses the same instance.
-        """
-        async with self._lock:
-            obeyed = tuple(self._filter_decision(decision) for decision in decisions.roles)
-            if not await self._store():
-                obeyed = tuple(replace(decision, mode="") for decision in obeyed)
-            return await anyio.to_thread.run_sync(
-                active_roles.apply_legacy_decisions,
-                self._layout,
-                self._worker_summaries(),
-                replace(decisions, roles=obeyed),
-            )
-
-    def _filter_decision(self, decision: activity.ModeDecision) -> activity.ModeDecision:
-        for name, participant in self.participants.items():
-            record = participant.record
-            own = next((one for one in participant.local_instances() if one.role == decision.role), None)
-            if own is not None and record.is_voted_by_site_servers and name not in self._outdated:
-                if decision.mode == activity.ACTIVE and own == record.holder:
-                    self.intents[name] = succession.Intent(replace(record.settings, voters=(records.COORDINATOR,)))
-                return replace(decision, mode="")
-            if own is not None:
-                self._suspended.add(name)
-        return decision
 
     async def advance(self) -> None:
         """For each program with standbys, take the next step in electing the active instance. Then tell the local
@@ -347,8 +308,7 @@ class Votes:
 
     def _content(self) -> StoredVotes:
         votes = tuple(participant.vote for participant in self.participants.values())
-        suspended, outdated = frozenset(self._suspended), frozenset(self._outdated)
-        return StoredVotes(self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated)
+        return StoredVotes(self._server, votes, frozenset(self._suspended), self._stored.server_id)
 
     async def _store(self) -> bool:
         content = self._content()

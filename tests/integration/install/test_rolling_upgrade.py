@@ -16,7 +16,7 @@ ROOT = pathlib.Path(__file__).parents[3]
 @pytest.mark.system
 def test_a_running_system_is_upgraded_server_by_server(tmp_path: pathlib.Path) -> None:
     try:
-        old = released_program.install(tmp_path, releases.V0_1.commit)
+        old = released_program.install(tmp_path, releases.PREVIOUS.commit)
     except LookupError as shallow:
         pytest.skip(str(shallow))
     new = installation.command()

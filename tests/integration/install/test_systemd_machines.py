@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.story, pyte
 
 HEAD_OFFICE, BRANCH = "10.1.0.11", "10.2.0.21"
 MACHINE_PYTHON = pathlib.Path("/usr/bin/python3").resolve()
-OLD = releases.V0_4.version
+OLD = releases.PREVIOUS.version
 SLEEPER = f"""schema: tiercast/2
 sites: {{central: {{servers: {{old: {{address: {HEAD_OFFICE}, roles: [shop]}}}}}}}}
 roles: {{shop: {{type: process, params: {{command: [sleep, "987654"]}}}}}}
@@ -149,7 +149,7 @@ def settled(machine, version):
 
 def test_a_server_of_the_last_release_upgrades_itself_and_returns(archive, tmp_path):
     with systemd_machines.Machine(tmp_path, "old") as old:
-        old.receive(earlier := release_builds.released(releases.V0_4, MACHINE_PYTHON))
+        old.receive(earlier := release_builds.released(releases.PREVIOUS, MACHINE_PYTHON))
         old.receive(archive)
         old.run(f"ip address add {HEAD_OFFICE} dev lo; python3 {earlier.name}")
         old.run(f"tiercast server init --now --address {HEAD_OFFICE}")

@@ -138,7 +138,7 @@ def upgrade_schema(document: model.Document) -> model.Document:
     """
     result = upgrade.to_source(document)
     compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
-    if compiled is None or not equivalence.same_system(rollout_settings.for_older_servers(document), compiled):
+    if compiled is None or not equivalence.same_system(rollout_settings.to_stored_form(document), compiled):
         raise errors.RefusedError(
             "the document cannot be converted automatically without changing its meaning",
             hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",

@@ -10,7 +10,6 @@ from coordinator.propagation.failover import (
     evidence,
     handovers,
     placements,
-    protection,
     records,
     voting,
 )
@@ -90,7 +89,7 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
     dissolve = "templates: {pg: {group: null, params: {standby: null, synced: null}}}"
     dissolved = expansion.expand(source_documents.compiled(GROUP, dissolve))
     contacts = {one.server: records.Contact(one.server, f"id-{one.server}", "10.0.0.1") for one in (FIRST, SECOND)}
-    fleet = electorate.Fleet(contacts, {}, {})
+    fleet = electorate.Fleet(contacts, {}, frozenset())
     coordinator = voting.Participant(records.COORDINATOR, 1, records.Vote(record(FIRST)), 0.0)
 
     def members(revision):
@@ -99,16 +98,3 @@ def test_a_dissolved_group_releases_the_instance_whose_server_cannot_see_the_hol
 
     assert members(dissolved) == [FIRST]
     assert members(ALONE) == [FIRST, SECOND]
-
-
-@pytest.mark.parametrize(("synced", "state"), [('["true"]', "protected"), ("null", "unprotected")])
-def test_the_document_shows_a_missing_synced_command_that_an_older_agent_does_not_report(synced, state):
-    change = f"templates: {{pg: {{params: {{synced: {synced}}}}}}}"
-    expanded = expansion.expand(source_documents.check(GROUP, change).document)
-    report = {
-        FIRST: activity.InstanceReport(FIRST.role, "active"),
-        SECOND: activity.InstanceReport(SECOND.role, "standby", 0.5),
-    }
-    view = evidence.View({one: evidence.ObservedInstance(report[one], True, True, False, 30.0) for one in report})
-    view = protection.mark_missing_sync_commands(view, expanded)
-    assert protection.describe(record(FIRST, synced=(SECOND,)), view, "b001").state == state

@@ -97,6 +97,6 @@ def test_a_group_without_the_synced_command_is_never_protected(unchecked, state)
 def test_a_server_that_responds_without_a_report_is_not_shown_as_offline():
     machine = coordinating.Coordinator(1, {RECORD.name: records.Vote(RECORD)}, 0.0)
     machine.sets_of = {"n1": [RECORD.name]}
-    machine.receive("n1", 1, machine.message("n1", 1, 0.0), activity.Answer(0.0, (), reports=records.encode(())), 0.0)
+    machine.receive("n1", machine.reports_for("n1", 0.0), (), 0.0)
     voter = machine.participants[RECORD.name]
     assert [voter.view(now).unwritable for now in (1.0, 60.0)] == [{"n1"}, set()]

@@ -8,6 +8,7 @@ import pytest
 
 from coordinator import effects, names
 from coordinator.host import procfs
+from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity, orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import mode_tracker
@@ -42,18 +43,11 @@ def wanted(
 
 
 def carry_out_decision(
-    nodes: pathlib.Path,
-    *workers: active_roles.WorkerSummary,
-    mode: str = "",
-    contact_s: float = 0.0,
-    lease_s: float = 0.0,
+    nodes: pathlib.Path, *workers: active_roles.WorkerSummary, mode: str = "", until_s: float = 0.0
 ) -> activity.InstanceReport:
-    decision = activity.ModeDecision(REDIS, mode, "10.2.0.12", lease_s)
-    decisions = activity.Decisions(ID, 1, orders.CommandSequenceNumber(), contact_s, (decision,))
-    (answer,) = active_roles.apply_legacy_decisions(
-        settings.ServerDirectoryLayout(nodes.parent), workers, decisions
-    ).roles
-    return answer
+    layout = settings.ServerDirectoryLayout(nodes.parent)
+    assert not mode or active_roles.write_grant(layout, workers, voting.Order(REDIS, mode, "10.2.0.12", until_s))
+    return active_roles.instance_state(layout, workers, REDIS)
 
 
 def test_a_decision_is_written_and_the_state_of_a_running_worker_is_reported(nodes: pathlib.Path) -> None:
@@ -77,10 +71,8 @@ def test_a_role_is_stopped_only_where_no_node_can_run_it(nodes: pathlib.Path) ->
     assert carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True)).mode == activity.STOPPED
 
 
-def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pathlib.Path) -> None:
-    carry_out_decision(nodes, WORKER, mode="active", lease_s=30.0)
-    assert active_state.read_grant(nodes / NODE, REDIS) is None, "nothing was heard from it yet"
-    carry_out_decision(nodes, WORKER, mode="active", lease_s=30.0, contact_s=100.0)
+def test_an_instance_stops_in_time_for_the_end_of_its_lease(nodes: pathlib.Path) -> None:
+    carry_out_decision(nodes, WORKER, mode="active", until_s=130.0)
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0
@@ -90,12 +82,10 @@ def test_a_lease_counts_from_the_time_that_the_server_itself_reported(nodes: pat
     assert wanted(earlier, CONTENDS, mode_tracker.ACTIVE, 101.0) == mode_tracker.STOPPED
 
 
-def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathlib.Path) -> None:
+def test_a_grant_that_cannot_be_written_is_reported(nodes: pathlib.Path) -> None:
     (nodes / NODE).write_text("in the way", encoding="utf-8")
-    assert (
-        carry_out_decision(nodes, msgspec.structs.replace(WORKER, stopped=True), mode="stopped").mode
-        == activity.UNKNOWN
-    )
+    layout, stopped = settings.ServerDirectoryLayout(nodes.parent), msgspec.structs.replace(WORKER, stopped=True)
+    assert not active_roles.write_grant(layout, (stopped,), voting.Order(REDIS, "stopped", "10.2.0.12", 0.0))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from coordinator.config import standby
 from coordinator.propagation.failover import records
-from coordinator.propagation.protocol import activity, orders
+from coordinator.propagation.protocol import activity
 from nodeagent.servershell.standbys import active_roles, promotion, votes
 from nodeagent.supervision import active_state
 from tiercast.common import atomic_file, settings
@@ -69,35 +69,6 @@ async def test_only_the_contacts_of_a_known_group_are_accepted(tmp_path: pathlib
     own.on_coordinator_reports("n2", [report()])
     assert not own.on_server_reports("id9", [newer])
     assert own.on_server_reports("id1", [newer])
-
-
-@pytest.mark.parametrize(("voters", "expected"), [(SETTINGS.voters, "standby"), ((records.COORDINATOR,), "active")])
-async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
-    tmp_path: pathlib.Path, voters, expected: str
-) -> None:
-    own = server(tmp_path)
-    own.on_coordinator_reports("n2", [report(replace(RECORD, settings=replace(SETTINGS, voters=voters)))])
-    await own.advance()
-    await own.apply_legacy_decisions(
-        activity.Decisions("id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),))
-    )
-    await server(tmp_path).advance()
-    assert mode(tmp_path) == expected
-
-
-@pytest.mark.parametrize(("runs", "is_obeyed"), [((2, 3), False), ((3,), True), ((3, 4), True)])
-async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2(tmp_path, runs, is_obeyed):
-    own = server(tmp_path)
-    own.on_coordinator_reports("n2", [report()])
-    await own.advance()
-    for run in runs:
-        own = server(tmp_path, run=run)
-        await own.advance()
-    await own.apply_legacy_decisions(
-        activity.Decisions("id2", 1, orders.CommandSequenceNumber(), 0.0, (activity.ModeDecision("r2", "active"),))
-    )
-    await own.advance()
-    assert (mode(tmp_path) == "active") is is_obeyed
 
 
 async def test_a_promotion_needs_a_confirmation_and_an_unreachable_holder(tmp_path: pathlib.Path) -> None:
