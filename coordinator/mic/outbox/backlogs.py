@@ -4,7 +4,7 @@ A server tells its backlog in each batch. The facts about its machine contain th
 server cannot deliver at all.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 import msgspec
 
@@ -16,6 +16,7 @@ from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import machine_table, membership
 from coordinator.propagation import operations
 from coordinator.support import machine_metrics
+from tiercast import errors
 from tiercast.api import backlog, kv, measurements
 from tiercast.common import durations, wording
 
@@ -23,6 +24,7 @@ RULE = "outbox"
 PROBLEM_S = 900.0  # a branch that returns after a day delivers its receipts in less
 ASK_S = 3.0  # for a server that takes longer, the last known backlog counts
 RECEIPT_S = 30.0  # facts from this long after a commit may still count entries whose receipt was on its way
+_REMOVED = "a server delivers nothing while the document does not list it"
 
 
 def of_server(ctx: context.RequestContext, server: names.ServerId) -> backlog.Backlog | None:
@@ -87,14 +89,28 @@ def _describe(name: names.ServerName, known: backlog.Backlog | None) -> str:
 
 def removal_warnings(ctx: context.RequestContext, document: model.Document) -> list[transition.RuleWarning]:
     """Warn if a new document removes servers that have or may have a backlog."""
+    found = _removed_backlogs(ctx, document)
+    message = f"{wording.listing(found.values(), separator='; ')}; {_REMOVED}, so the removal needs `--strand`"
+    return [transition.RuleWarning(RULE, message)] if found else []
+
+
+def check_removals(ctx: context.RequestContext, document: model.Document, stranded: Container[str]) -> None:
+    """Raise `RefusedError` if a new document removes a server that has or may have a backlog, and is not `stranded`."""
+    if found := {name: text for name, text in _removed_backlogs(ctx, document).items() if name not in stranded}:
+        raise errors.RefusedError(
+            f"{wording.listing(found.values(), separator='; ')}; {_REMOVED}",
+            hint="wait until everything is delivered, or expel a lost server with `tiercast server expel`; to leave "
+            f"the entries where they are, add `--strand {','.join(found)}`",
+        )
+
+
+def _removed_backlogs(ctx: context.RequestContext, document: model.Document) -> dict[names.ServerName, str]:
     remaining = topology.site_by_server(document)
-    found = [
-        text
+    return {
+        item.name: text
         for server, item in ctx.convergence.targets.items()
         if not item.leaving and item.name not in remaining and (text := warning(ctx, server, item.name))
-    ]
-    message = f"{wording.listing(found, separator='; ')}; a server delivers nothing while the document does not list it"
-    return [transition.RuleWarning(RULE, message)] if found else []
+    }
 
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:

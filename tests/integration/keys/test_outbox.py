@@ -324,7 +324,9 @@ def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_lea
     world.start("hq")
     client.status()
     removal = ("--yes", "--wait", "none", "--allow-removals", "1")
-    run(world, "apply", write_document(world, servers=["a1"]), *removal)
+    smaller = write_document(world, servers=["a1"])
+    assert "--strand a2" in run(world, "apply", smaller, *removal, code=exits.Exit.CONFLICT).stderr
+    run(world, "apply", smaller, *removal, "--strand", "a2")
     world.start("a2")
     two_site_cluster.until(
         lambda: "parked" in world.run("server", "status", "--dir", str(world.directory("a2"))).out,

@@ -149,12 +149,14 @@ def _await_active_instances(world):
 def _apply_for_the_last_time(world):
     world.tell("the operator applies the document for the last time")
     everything = ("--allow-removals", len(world.servers))
-    until = KERNEL.now + SETTLE_S
-    while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
+    until, strand = KERNEL.now + SETTLE_S, ""
+    while (result := world.apply(lambda _document: None, "--replace --now {} {}{}".format(*everything, strand))).status:
         if KERNEL.now > until:
             raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
         if exact := re.search(r"(?:use|add) (--allow-removals) (\d+)", result.errors):  # a rename, or many roles
             everything = exact.groups()
+        if backlogs := re.search(r"where they are, add `(--strand \S+)`", result.errors):  # of a closed branch
+            strand += f" {backlogs[1]}"
         if "this change would separate them" in result.errors:
             changes.hurry(world, "resume --now")  # as the error suggests
         if (version := int(world.document["variables"]["version"])) not in world.releases:

@@ -34,8 +34,8 @@ options = shared_options.combine(
         multiple=True,
         metavar="SERVER",
         help=(
-            "Do not wait for this offline server. The skipped server may need a new address to "
-            "reconnect. Can be repeated."
+            "Do not wait for this offline server, or remove it despite undelivered outbox entries. The server may "
+            "need a new address to reconnect. Can be repeated."
         ),
         shell_complete=completion.servers,
     ),

@@ -17,6 +17,7 @@ from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import renames
 from coordinator.mic.holds import freezes
+from coordinator.mic.outbox import backlogs
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import conditions, shared_windows, windows
@@ -358,6 +359,15 @@ def _check_removal_limit(ctx: context.RequestContext, proposal: request.Proposal
         removal_guard.check(proposal.plan.removals, allowed, waived=waived)
 
 
+def _check_outboxes_delivered(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """A local rollback and an adoption cannot name a server in `--strand`, so their plans only warn."""
+    if not proposal.caller.entry.local and proposal.request.adopted is None:
+        migration = proposal.running and proposal.running.migration
+        backlogs.check_removals(
+            ctx, proposal.document.document, (*proposal.stranded, *(migration.stranded if migration else ()))
+        )
+
+
 def _check_revertible(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     policy = proposal.policy
     final = next((step for step in proposal.migration_steps if step.final or step.action), None)
@@ -411,6 +421,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_check_no_app_rollout_running, in_plan="waits"),
     Guard(_check_template_reassignment, in_plan="applications"),
     Guard(_check_removal_limit, in_plan=""),
+    Guard(_check_outboxes_delivered, in_plan=""),
     Guard(_check_revertible),
     Guard(windows.check_can_wait),
     Guard(windows.check_references),

@@ -58,7 +58,7 @@ def close_branch(world, site, options, expel):
     """With `expel`, the operator also revokes the servers, as the manual says."""
     if len(world.document["sites"]) > 2:
         servers = list(world.document["structure"][site])
-        words = f"--allow-removals {len(servers)} {options}"
+        words = f"--allow-removals {len(servers)} --strand {','.join(servers)} {options}"
         if world.apply(lambda wanted: document.remove_branch(wanted, site), words).status == 0 and expel:
             world.wait(3.0)
             for server in servers:

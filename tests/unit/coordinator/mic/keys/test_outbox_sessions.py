@@ -265,6 +265,38 @@ async def test_an_unreachable_server_that_has_never_sent_has_an_unknown_backlog(
             assert described["outbox"] == {"is_unknown": True}
 
 
+async def remove(system, name, **options):
+    plain = msgspec.to_builtins(system.at.ctx.state.document)
+    for role in plain["structure"]["north"].pop(name):
+        del plain["roles"][role]
+    del plain["servers"][name]
+    return await system.world.apply(system.at, msgspec.convert(plain, model.Document), allow_removals=9, **options)
+
+
+@pytest.mark.parametrize("remedy", ["strand", "expel", "reconnect"])
+async def test_the_removal_of_an_offline_server_is_rejected_because_it_may_have_a_backlog(remedy):
+    async with running() as system:
+        system.tree.leave(system.ids["n2"])
+        for strand in ((), ("n3",)):
+            code, problem = await remove(system, "n2", strand=strand)
+            assert (code, "--strand n2" in str(problem)) == ("refused", True)
+        if remedy == "expel":
+            await system.ask(base.Verb.EXPEL, servers.Expel(server="n2"))
+        elif remedy == "reconnect":
+            system.back()
+        code, answer = await remove(system, "n2", strand=("n2",) if remedy == "strand" else ())
+        assert code == "", answer
+
+
+async def test_the_removal_of_an_online_server_waits_for_its_backlog():
+    async with running() as system, session(system, "n2") as server:
+        await server.deliver(server.signed([1], remaining=backlog.Backlog(1, 1000, 1.0)))
+        code, problem = await remove(system, "n2")
+        assert (code, "n2 has not delivered 1 entry" in str(problem)) == ("refused", True)
+        await server.deliver(server.signed([2]))
+        assert (await remove(system, "n2"))[0] == ""
+
+
 async def test_another_server_that_got_a_dead_machines_outbox_delivers_only_what_is_missing():
     async with running() as system:
         async with session(system, "n2") as dead:
