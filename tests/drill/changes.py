@@ -230,7 +230,7 @@ def fix_one_server_during_a_rotation(chain, name):
 def bundle(chain, name):
     """Carry the active revision to a branch that has no line."""
     file = chain.root / f"{name}-{time.monotonic_ns()}.bundle"
-    if not chain.run("bundle", "create", "--site", name, "-o", file).returncode:
+    if chain.run("bundle", "create", "--site", name, "-o", file).returncode in {0, 5}:  # 5 after a lost secret
         chain.run("server", "import", file, "--timeout", "20s", on=f"{name}-a")
         chain.run("bundle", "receipt", f"{file}.receipt")
 

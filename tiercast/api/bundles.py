@@ -23,6 +23,7 @@ class BundleView(msgspec.Struct, frozen=True):
     artifacts: tuple[str, ...] = ()
     """The names of the artifacts that the site's roles use."""
     warnings: tuple[str, ...] = ()
+    """The reasons why the bundle lacks secrets, if it does."""
     owes: str = ""
     """When the site's servers will restart after the import, if the revision has a maintenance window or `keep`."""
     has_window: bool = False

@@ -73,7 +73,8 @@ def create(path: str, passphrase_file: str | None) -> int:
         console.say(
             f"wrote {path} ({units.format_size(pathlib.Path(path).stat().st_size)}): {_describe_manifest(manifest)}"
         )
-    _warn_of_missing(console, download.missing)
+    if download.missing:  # the coordinator records only a complete backup
+        raise _incomplete_archive_error(download.missing)
     try:
         transfer.post(f"{PATH}/finish", backups.Finish(begun.id))
     except errors.TiercastError as error:
@@ -152,8 +153,9 @@ def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
         if sum(map(len, reader.part())) != reader.manifest.snapshot_bytes:
             raise errors.DamagedError("the archive is damaged: the snapshot of the store is incomplete")
         missing = reader.check_artifacts()
+    if missing:
+        raise _incomplete_archive_error([artifact.name for artifact in missing])
     console.say(f"{file} is intact: {_describe_manifest(reader.manifest)}")
-    _warn_of_missing(console, [artifact.name for artifact in missing])
     return exits.Exit.OK
 
 
@@ -164,9 +166,9 @@ def _describe_manifest(manifest: backup_archive.Manifest) -> str:
     )
 
 
-def _warn_of_missing(console: session.Session, artifacts: Sequence[str]) -> None:
-    if artifacts:
-        console.message(
-            f"warning: the archive lacks the content of {wording.listing(artifacts)}, because the coordinator had "
-            "no intact copy; upload the content again, and then create another backup"
-        )
+def _incomplete_archive_error(artifacts: Sequence[str]) -> errors.DamagedError:
+    return errors.DamagedError(
+        f"the archive is incomplete: it lacks the content of {wording.listing(artifacts)}, because the coordinator had "
+        "no intact copy; everything else can be restored from it",
+        hint="upload the content again or remove it with `tiercast artifact rm`, and then create another backup",
+    )

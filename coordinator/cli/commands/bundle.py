@@ -48,7 +48,8 @@ def bundle() -> None:
 def create(site: str, path: pathlib.Path | None) -> int:
     """Write a bundle file that updates an offline site.
 
-    The bundle contains the signed active revision and everything else that the site needs to run that revision.
+    The bundle contains the signed active revision and everything else that the site needs to run that revision. If
+    a secret cannot be included, the file is written, and the exit code is 5.
     """
     console = session.current()
     client = console.client()
@@ -71,8 +72,6 @@ def create(site: str, path: pathlib.Path | None) -> int:
         ) from None
     except OSError as error:
         raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
-    for warning in view.warnings:
-        console.message(f"warning: {warning}")
     size = units.format_size(path.stat().st_size)
     console.say(f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}")
     if view.owes:
@@ -85,7 +84,11 @@ def create(site: str, path: pathlib.Path | None) -> int:
     console.message(
         f"copy the bundle to the server that runs the site relay, and run there: tiercast server import {path.name}"
     )
-    return exits.Exit.OK
+    if view.warnings:
+        console.message(
+            "\n".join(("error: the bundle is incomplete; correct this, and create another one:", *view.warnings))
+        )
+    return exits.Exit.FAILED if view.warnings else exits.Exit.OK
 
 
 @bundle.command()

@@ -1,8 +1,7 @@
 """Encrypts a site's secrets for a bundle. Each secret is encrypted with the public key of the server that uses it.
 
 A bundle is a file that carries the configuration to a site without a network connection. A connected server
-presents its public key with each request, but an offline server cannot. The coordinator therefore stores the key
-from the server's enrolment, or from the receipt of its last bundle import.
+presents its public key with each request, but an offline server cannot. The keys therefore come from `public_keys`.
 """
 
 from collections.abc import Mapping
@@ -13,8 +12,8 @@ from coordinator import names
 from coordinator.config import secret_references
 from coordinator.mic.request import context
 from coordinator.mic.secrets import delivery, revisions, waiting_servers
-from coordinator.mic.state import keys
-from coordinator.trust import certificates, secret_transfer
+from coordinator.mic.servers import public_keys
+from coordinator.trust import secret_transfer
 
 
 async def encrypt_secrets_for_servers(
@@ -29,11 +28,11 @@ async def encrypt_secrets_for_servers(
         documents = await revisions.distributed_documents(ctx, admission.site)
         earlier = await waiting_servers.earlier_secrets_used_at_site(ctx, admission)
         needed = sorted(earlier.union(*(secret_references.of_server(document, name) for document in documents)))
-        public_pem = await _public_key(ctx, server_id) if needed else b""
+        public_pem = await public_keys.read(ctx, server_id) if needed else b""
         if needed and not public_pem:
             warnings.append(
                 f"the bundle has no secrets for {name}, whose current key is not known;"
-                f" import this bundle on {name}, submit the receipt of that import, and create another bundle"
+                f" connect {name}, or import this bundle on it and submit the receipt of that import"
             )
         for reference in needed if public_pem else ():
             payload = await delivery.payload_for_server(ctx, server_id, reference)
@@ -43,16 +42,3 @@ async def encrypt_secrets_for_servers(
                 wanted = secret_transfer.SecretQuery(server_id, public_pem, reference.name, reference.pin, offset)
                 responses[wanted.key] = msgspec.json.encode(secret_transfer.encrypt_chunk(wanted, payload or b""))
     return responses, warnings
-
-
-async def _public_key(ctx: context.RequestContext, server_id: names.ServerId) -> bytes:
-    """Return the server's stored public key, or empty bytes if that key no longer matches the server's membership
-    record or the server has been revoked.
-    """
-    item, signed = await ctx.store.get(keys.public_key(server_id)), ctx.state.content.admissions[server_id]
-    is_current = item is not None and signed.content.key_digest == certificates.key_digest(
-        certificates.public_key(item.value)
-    )
-    if item is not None and is_current and server_id not in ctx.state.content.trust.content.revoked:
-        return item.value
-    return b""

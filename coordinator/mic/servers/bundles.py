@@ -16,13 +16,11 @@ from coordinator.config import artifact_references, core_params, release_labels
 from coordinator.mic.request import context
 from coordinator.mic.restarts import restart_status
 from coordinator.mic.secrets import revisions
-from coordinator.mic.servers import bundle_secrets
-from coordinator.mic.state import keys
+from coordinator.mic.servers import bundle_secrets, public_keys
 from coordinator.mic.state import state as mic_state
 from coordinator.propagation import bundles
 from coordinator.propagation.protocol import ack_bounds, effective, messages, objects
 from coordinator.propagation.transfer import encoding
-from coordinator.store import commands
 from coordinator.support import bundle_file
 from coordinator.trust import statements
 from tiercast import errors
@@ -176,7 +174,7 @@ async def record_acks(
     }
     async with ctx.write_lock:
         detail = f"receipt from {author.name} with {wording.count(len(acks), 'ack')} of the site {author.site}"
-        key_write = commands.put(keys.public_key(author.server_id), statement.public_pem)
+        key_write = public_keys.put(author.server_id, statement.public_pem)
         await ctx.commit(context.Change((key_write,), ctx.state, caller=caller, detail=detail))
     servers = sorted(
         (_record_server_ack(ctx, server, members[server], ack) for server, ack in acks.items()),

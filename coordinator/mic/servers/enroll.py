@@ -14,10 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from coordinator import names
 from coordinator.config import topology
 from coordinator.mic.request import context
-from coordinator.mic.servers import admissions, revoke
-from coordinator.mic.state import bootstrap, keys, membership
+from coordinator.mic.servers import admissions, public_keys, revoke
+from coordinator.mic.state import bootstrap, membership
 from coordinator.propagation.protocol import objects
-from coordinator.store import commands
 from coordinator.trust import authority, join_lines
 from tiercast import errors
 from tiercast.api import base
@@ -41,7 +40,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         if member is None:
             new = new_membership_record(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")
-            operations = (*change.operations, commands.put(keys.public_key(new.server_id), public))
+            operations = (*change.operations, public_keys.put(new.server_id, public))
             await ctx.commit(msgspec.structs.replace(change, operations=operations))
         return _build_response(ctx, name, public)
 

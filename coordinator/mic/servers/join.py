@@ -14,7 +14,7 @@ from coordinator import names
 from coordinator.config import topology
 from coordinator.mic.outbox import senders
 from coordinator.mic.request import context
-from coordinator.mic.servers import admissions, enroll, replacement
+from coordinator.mic.servers import admissions, enroll, public_keys, replacement
 from coordinator.mic.state import join_tokens, membership
 from coordinator.propagation.protocol import join_messages, objects
 from coordinator.store import commands
@@ -240,7 +240,7 @@ async def _commit_first_token_use(
         change, event = admissions.change(ctx, (server,)), "joined"
     used = msgspec.structs.replace(token, key_digest=key_digest, server_id=server.server_id, used=ctx.clock.wall())
     detail = f"server {server.name} {event} with token {token.id}, created by {token.author}"
-    all_operations = (*change.operations, join_tokens.put(used))
+    all_operations = (*change.operations, join_tokens.put(used), public_keys.put(server.server_id, public))
     await ctx.commit(msgspec.structs.replace(change, operations=all_operations, caller=caller, detail=detail))
     return server.server_id
 

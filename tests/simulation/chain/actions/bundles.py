@@ -61,7 +61,7 @@ def _lacking(world, request, site):
 def carry_to(world, server):
     """Return whether the server has accepted the bundle."""
     name = f"{server.site}-{KERNEL.number()}.bundle"
-    if world.tiercast("bundle", "create", "--site", server.site, "-o", name).status:
+    if world.tiercast("bundle", "create", "--site", server.site, "-o", name).status not in {0, 5}:
         return False
     if server.tiercast("server", "import", name, "--timeout", "10s").status not in {0, 5, 6}:
         return False

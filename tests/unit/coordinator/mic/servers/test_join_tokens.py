@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from coordinator import names
 from coordinator.mic.request import permissions
+from coordinator.mic.servers import public_keys
 from coordinator.mic.state import consistency_check, join_tokens, membership
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, messages, objects
@@ -40,6 +41,7 @@ def test_a_line_makes_a_server_that_everything_verifies() -> None:
         assert isinstance(signed, mirror.SignedAdmission)
         assert signed.content.key_digest == join_lines.key_digest(machine.public)
         assert join_lines.ca_fingerprint(grant.ca_pem) == machine.line.pin
+        assert await public_keys.read(served.ctx, grant.server_id) == certificates.public_pem(pem)
 
     anyio.run(main)
 
