@@ -8,7 +8,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 from tiercast.connection import key_requests
 
 _Target = Literal["version", "create", "mod", "lease", "value"]
@@ -128,6 +128,8 @@ def _operation(operation: object) -> kv.Operation:
     if isinstance(operation, Put):
         value, lease = _encode(operation.value, "a value"), _number(operation.lease, "the id of a lease")
         return kv.Operation(op="put", key=key, value=value, lease=lease, ttl_s=_ttl_s(operation))
+    if isinstance(operation, Delete) and operation.prefix:
+        key_names.reject_empty_prefix(operation.key)
     return kv.Operation(op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix)
 
 

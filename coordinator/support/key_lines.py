@@ -1,12 +1,50 @@
-"""Formats the output of `tiercast kv export` and `tiercast backup export`."""
+"""Defines the output of `tiercast kv export` and `tiercast backup export`."""
 
 import base64
+from typing import Any, Final
 
 import msgspec
 
+from tiercast import errors
+from tiercast.api import site_values
+from tiercast.common import key_names, wording
+
+BASE_HELP: Final = "Leave out the schemas and the sections of owned folders."
+
+
+class Folder(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The line for an owned folder."""
+
+    folder: str
+    schema: dict[str, Any] | bool
+    sections: tuple[site_values.NewSection, ...] = ()
+
+
+def to_folder(prefix: str, schema: bytes, sections: bytes) -> Folder:
+    """Convert the JSON of a schema and of sections."""
+    own = msgspec.json.decode(sections, type=tuple[site_values.NewSection, ...])
+    return Folder(prefix, msgspec.json.decode(schema), own)
+
+
+def format_folder(folder: Folder) -> str:
+    return msgspec.json.encode(folder).decode() + "\n"
+
+
+def describe_count(keys: int, folders: int) -> str:
+    return wording.count(keys, "key") + f" and {wording.count(folders, 'owned folder')}" * bool(folders)
+
+
+def partial_folder_error(folder: str) -> errors.RefusedError:
+    """Return the error for an export of only some keys of a folder, if its sections override any of them."""
+    shown = wording.escape_line_breaks(folder.removeprefix(key_names.ROOT))
+    return errors.RefusedError(
+        f"some of these keys have values by site, which belong to the whole folder {shown}",
+        hint=f"export {shown} instead, or add --base to leave out the values by site",
+    )
+
 
 def format_line(key: bytes, value: bytes) -> str:
-    """Return the line for a key. It has a value even if that is empty, because an import warns of a missing value."""
+    """Return the line for a key. It has a value even if that is empty, because an import rejects a missing value."""
     try:
         fields = {"key": key.decode(), "value": value.decode()}
     except UnicodeDecodeError:

@@ -433,7 +433,7 @@ class Past(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Removes the old entries from the histories of the keys with a prefix."""
+    """Removes the old entries from the histories of the keys with a prefix, which is `/kv/` for all keys."""
 
     prefix: str = ""
     older_than_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0

@@ -6,6 +6,7 @@ In etcd, `/app/a` is an ordinary key. In Tiercast, a leading slash makes a name 
 
 from typing import Final
 
+from tiercast import errors
 from tiercast.common import wording
 
 ROOT: Final = "/kv/"
@@ -15,6 +16,12 @@ ROOT: Final = "/kv/"
 def absolute(name: str) -> str:
     """Return the absolute form of a key name or prefix."""
     return name if name.startswith("/") else ROOT + name
+
+
+def reject_empty_prefix(prefix: str) -> None:
+    """Raise `UsageError` for an empty prefix of keys to remove, which is what an unset variable produces."""
+    if not prefix:
+        raise errors.UsageError("the prefix is empty", hint=f"name a prefix, or {ROOT} for all keys")
 
 
 def is_named_after_lease(name: str, lease: int) -> bool:

@@ -346,7 +346,7 @@ class Usage:
         if self.history.index.entries:
             advice = (
                 "histories count too; an administrator can free their space, and keep all keys, with "
-                "`tiercast kv drop-history`"
+                "`tiercast kv drop-history /kv/`"
             )
         else:
             advice = "delete keys, or attach them to leases so that they expire"

@@ -24,7 +24,7 @@ from coordinator.store import watch as store_watch
 from coordinator.support import rate_limit
 from tiercast import errors
 from tiercast.api import kv as kv_types
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
@@ -74,6 +74,8 @@ class ReadAccess(abc.ABC):
         return self._check_permission(key_access.full_key(key_access.decode_text(text, encoding)), writes=writes)
 
     def prefix(self, text: str, encoding: kv_types.Encoding, *, writes: bool) -> bytes:
+        if writes:
+            key_names.reject_empty_prefix(text)
         return self._check_permission(key_access.full_prefix(key_access.decode_text(text, encoding)), writes=writes)
 
     def _check_permission(self, key: bytes, *, writes: bool) -> bytes:

@@ -193,8 +193,9 @@ def put(  # noqa: PLR0913 one for each option
 ) -> int:
     """Set the value of a key.
 
-    If VALUE is `-` or is omitted, the value is read from standard input. If the condition of --if-absent or
-    --if-revision is not met, nothing is changed and the exit code is 4.
+    If VALUE is `-` or is omitted, the value is read from standard input, which must not be empty. To write an
+    empty value, give '' as VALUE. If the condition of --if-absent or --if-revision is not met, nothing is changed and
+    the exit code is 4.
 
     With --wait, the command waits until every reachable server has stored the published key, and lists the servers
     that have not stored it. If a reachable server still has not stored the key after the timeout, the exit code is
@@ -300,13 +301,11 @@ def delete(  # noqa: PLR0913 one for each option
 ) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
-    A purge cannot be undone, and is recorded in the audit log.
+    To delete all keys, give the prefix /kv/. A purge cannot be undone, and is recorded in the audit log.
     """
     console = session.current()
-    if not key and not prefix:
-        raise errors.UsageError(
-            "no key was specified", hint="name a key, or run `tiercast kv del --prefix` to delete all keys"
-        )
+    if not key:
+        raise errors.UsageError("no key was specified", hint="name a key or a prefix; /kv/ with --prefix is all keys")
     if site is not None:
         if prefix or purge or socket is not None:
             raise errors.UsageError("--prefix, --purge and --local cannot be used with --site")
@@ -319,7 +318,7 @@ def delete(  # noqa: PLR0913 one for each option
         return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
     if wait_s is not None:
         raise errors.UsageError("--wait requires --local or --site")
-    question = f"delete every key that starts with {key or '/kv/'}{', with its history' if purge else ''}?"
+    question = f"delete every key that starts with {key}{', with its history' if purge else ''}?"
     if prefix and not yes and not console.confirmed(question):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
@@ -348,7 +347,7 @@ def _purge(console: session.Session, key: str, form: str, *, prefix: bool) -> in
 
 @kv.command()
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
-@click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if the `failure` branch ran.")
+@click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if a condition is false.")
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
 @yes_option.accepted
@@ -357,8 +356,8 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
 
     The input is JSON of the form {"compare": [], "success": [], "failure": []}. If all conditions in `compare` are
     true, the operations in `success` run. If any condition is false, the operations in `failure` run. All
-    operations of a transaction take effect at the same store revision. By default, the exit code is 0 even if the
-    `failure` operations run. To tell the two cases apart, give --detailed-exitcode.
+    operations of a transaction take effect at the same store revision. If a condition is false and `failure` is
+    missing or empty, the exit code is 4. If `failure` has operations, it is 0.
 
     The following transaction creates the key `lock` if the key does not exist, and reads the key otherwise:
     {"compare": [{"key": "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op": "put",
@@ -378,11 +377,24 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
             f"{source} is not a JSON object: {redaction.reason(error)}",
             hint="run `tiercast kv txn --help` to see the format of a transaction",
         ) from None
+    _check_operations(content)
     answer = kv_requests.post(console, "txn", content)
     done = _read_result(console, answer, is_prefix=True)
     structured = printing.format_structured(form, answer.body)
     console.say(structured or "\n".join(_txn_result_lines(done)))
-    return exits.Exit.CHANGES if detailed_exitcode and not done.succeeded else exits.Exit.OK
+    if not done.succeeded and detailed_exitcode:
+        return exits.Exit.CHANGES
+    if not done.succeeded and not content.get("failure"):
+        raise errors.ConflictError("nothing was changed, because a condition of the transaction does not hold")
+    return exits.Exit.OK
+
+
+def _check_operations(content: dict[str, Any]) -> None:
+    """Raise `UsageError` for a put without a value, which the API takes as empty. The coordinator checks the rest."""
+    for branch in (content.get("success"), content.get("failure")):
+        for one in branch if isinstance(branch, list) else ():
+            if isinstance(one, dict) and one.get("op") == "put" and "value" not in one:
+                raise errors.UsageError("a put has no value", hint='for an empty value, write "value": ""')
 
 
 def _txn_result_lines(done: apitypes_kv.Done) -> Iterator[str]:

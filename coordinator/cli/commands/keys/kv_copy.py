@@ -1,13 +1,15 @@
 """Defines `tiercast kv export` and `kv import`, which copy keys as JSON lines.
 
 Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
-import validates the whole file before it writes anything. An import overwrites a key only if the key has not
-changed since the user confirmed the import. `kv_dumps` reads the formats of etcd and Consul.
+owned folder has a line of its own, with its schema and its sections. An import validates the whole file before it
+writes anything. An import overwrites a key only if the key has not changed since the user confirmed the import.
+`kv_dumps` reads the formats of etcd and Consul.
 """
 
 import base64
 import binascii
 import contextlib
+import itertools
 import os
 import pathlib
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -18,7 +20,7 @@ import msgspec
 
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_dumps, kv_requests
-from coordinator.cli.commands.keys.settings import kv_checks, site_text
+from coordinator.cli.commands.keys.settings import kv_checks, kv_folder_copy, kv_schemas
 from coordinator.cli.output import printing
 from coordinator.support import key_lines
 from tiercast import errors
@@ -27,6 +29,7 @@ from tiercast.common import decoding, key_names, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
+ATTEMPTS: Final = 10  # of an export, while schemas or sections change
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
 AREA: Final = b"/kv/"  # the prefix of relative keys
@@ -54,23 +57,30 @@ class ImportEntry(msgspec.Struct, frozen=True):
 @click.argument("prefix", default="")
 @click.option("--site", metavar="NAME", help="Print the values that this site has in an owned folder, as YAML.")
 @click.option("--sites", is_flag=True, help="Print the sections of an owned folder, as a file for `kv apply --sites`.")
+@click.option("--base", is_flag=True, help=key_lines.BASE_HELP)
 @options.system
 @printing.output_option("lines", "yaml", "json")
-def export(prefix: str, form: str = "lines", site: str | None = None, *, sites: bool = False) -> int:
+def export(
+    prefix: str, form: str = "lines", site: str | None = None, *, sites: bool = False, base: bool = False
+) -> int:
     """Print keys and their values as JSON lines for `kv import`, or with -o as a file for `kv apply`.
 
     If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
-    revision. Keys that have a TTL or a lease are skipped, because they expire.
+    revision. Keys that have a TTL or a lease are skipped, because they expire. The lines include the schema and the
+    sections of each owned folder within PREFIX.
     """
     console = session.current()
+    if base and (sites or site is not None):
+        raise errors.UsageError("--base cannot be used with --site or --sites")
     if form != "lines" or sites or site is not None:
         from coordinator.cli.commands.keys.settings import kv_export  # noqa: PLC0415 only these forms need the YAML reader
 
         return kv_export.print_file(console, prefix, "yaml" if form == "lines" else form, site, sections=sites)
-    wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
-    count = leased = overriding_sites = 0
-    for page, _body in key_requests.pages(console.client(), wanted):
-        overriding_sites = page.overriding_sites or 0
+    folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
+    for folder in folders:
+        console.raw(key_lines.format_folder(folder))
+    count = leased = 0
+    for page in pages:
         for item in page.items:
             if item.lease:
                 leased += 1
@@ -78,12 +88,34 @@ def export(prefix: str, form: str = "lines", site: str | None = None, *, sites: 
             count += 1
             console.raw(key_lines.format_line(key_requests.key_bytes(item), item.data))
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
-    console.message(f"exported {printing.count(count, 'key')}{skipped_note}")
-    for note in site_text.describe_export(overriding_sites):
-        console.message(note)
+    console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
         console.message("these are system keys, which cannot be imported")
     return exits.Exit.OK
+
+
+def _read_pages(console: session.Session, prefix: str) -> Iterator[apitypes_kv.Ranged]:
+    wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
+    return (page for page, _body in key_requests.pages(console.client(), wanted))
+
+
+def _read_with_folders(
+    console: session.Session, prefix: str
+) -> tuple[list[key_lines.Folder], Iterator[apitypes_kv.Ranged]]:
+    """Return the owned folders as they were at the revision of the keys. Raises `RefusedError` if values by site would
+    be lost, and `ConflictError` if the folders keep changing.
+    """
+    before = kv_folder_copy.read(console, prefix)
+    for _ in range(ATTEMPTS):
+        first = next(pages := _read_pages(console, prefix))
+        if first.overriding_sites:
+            owner = kv_schemas.read(console, prefix).find_owner(absolute := key_names.absolute(prefix))
+            if owner is not None and owner.prefix != absolute:
+                raise key_lines.partial_folder_error(owner.prefix)
+        if (after := kv_folder_copy.read(console, prefix)) == before:
+            return after, itertools.chain([first], pages)
+        before = after
+    raise errors.ConflictError("other clients keep changing a schema or sections", hint="run the export again")
 
 
 @click.command("import")
@@ -99,11 +131,12 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     or Consul exceeds a limit, the other keys are written and the exit code is 3.
 
     The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
-    changed. Outbox entries and reported keys are skipped, because only their servers write them.
+    changed. Outbox entries and reported keys are skipped, because only their servers write them. The schema and the
+    sections of an owned folder replace the stored ones.
     """
     console = session.current()
     dump = _read(console.stdin) if source == "-" else _read_file(source)
-    if not dump.values and not dump.skipped:
+    if not (dump.values or dump.skipped or dump.folders):
         dump.warnings.append("the file contains no keys")
     for text in (*dump.notes, *(f"warning: {warning}" for warning in dump.warnings)):
         console.message(text)
@@ -111,27 +144,41 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     usage = kv_requests.read_usage(console)
     pairs = _without_server_keys(console, dump.values, usage)
     different = _compare_with_store(console, pairs, usage.txn_conditions)
-    kv_checks.check_each(console, usage, {one.key: one.value for one in different})
+    values = {one.key: one.value for one in different}
+    folders = list(filter(None, (kv_folder_copy.compare(console, one, values) for one in dump.folders.values())))
+    held = [(one, one.last_keys(values, usage.txn_conditions)) for one in folders]
+    last = {key for _, keys in held for key in keys}
+    kv_checks.check_each(console, usage, {key: value for key, value in values.items() if key not in last})
     fresh, changed = [one for one in different if not one.found], [one for one in different if one.found]
     same = len(pairs) - len(different)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
-    for one in changed[:NAMED]:
-        console.message(f"  {_name(one.key.removeprefix(AREA) if one.key in dump.relative else one.key)}")
-    if len(changed) > NAMED:
-        console.message(f"  {wording.and_more(len(changed) - NAMED)}")
+    for line in _describe(dump, changed, folders):
+        console.message(line)
     if dry_run:
         return code
-    if changed and not yes and not console.confirmed("overwrite these keys?"):
+    question = "overwrite these keys?" if not folders else "write these changes?"
+    if (changed or any(one.stored for one in folders)) and not yes and not console.confirmed(question):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    _write_all(console, [*fresh, *changed], usage.txn_conditions)
-    summary = [f"{printing.count(len(fresh) + len(changed), 'key')} written"]
+    _write_all(console, [one for one in (*fresh, *changed) if one.key not in last], held, usage.txn_conditions)
+    summary = [f"{key_lines.describe_count(len(different), len(folders))} written"]
     if skipped := dump.skipped + len(dump.values) - len(pairs):
         summary.append(f"{skipped} skipped")
     if dump.warnings:
         summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
     console.message(", ".join(summary))
     return code
+
+
+def _describe(
+    dump: kv_dumps.Dump, changed: Sequence[ImportEntry], folders: Sequence[kv_folder_copy.Change]
+) -> Iterator[str]:
+    for one in changed[:NAMED]:
+        yield f"  {_name(one.key.removeprefix(AREA) if one.key in dump.relative else one.key)}"
+    if len(changed) > NAMED:
+        yield f"  {wording.and_more(len(changed) - NAMED)}"
+    for folder in folders:
+        yield from folder.describe()
 
 
 # --- the file ---------------------------------------------------------------------------------------------------------
@@ -169,7 +216,9 @@ def _parse_lines(text: str) -> kv_dumps.Dump:
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
-        pair = _parse_line(line, number)
+        if isinstance(pair := _parse_line(line, number), key_lines.Folder):
+            _add_folder(dump, pair, number)
+            continue
         key = _absolute_key(pair.key, number)
         if key in dump.values:
             raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
@@ -178,12 +227,23 @@ def _parse_lines(text: str) -> kv_dumps.Dump:
             dump.relative.add(key)
         if not pair.value and "value" not in msgspec.json.decode(line):
             without_value.append(pair.key)
-    dump.warn(without_value, "the file gives no value for {}, so the value will be empty")
+    kv_dumps.reject_missing_values(without_value)
     return dump
 
 
-def _parse_line(line: str, number: int) -> ImportEntry:
+def _add_folder(dump: kv_dumps.Dump, line: key_lines.Folder, number: int) -> None:
+    folder = _absolute_key(line.folder.encode(), number).decode()
+    if not folder.endswith("/"):
+        raise errors.UsageError(f"the folder on line {number} of the file does not end with a slash")
+    if other := next((one for one in dump.folders if one.startswith(folder[: len(one)])), None):
+        raise errors.UsageError(f"the folder on line {number} of the file overlaps {_name(other.encode())}")
+    dump.folders[folder] = msgspec.structs.replace(line, folder=folder)
+
+
+def _parse_line(line: str, number: int) -> ImportEntry | key_lines.Folder:
     try:
+        if '"folder"' in line and "folder" in msgspec.json.decode(line, type=dict[str, msgspec.Raw]):
+            return msgspec.json.decode(line, type=key_lines.Folder)
         one = msgspec.json.decode(line, type=Line)
         if one.encoding == "base64":
             key, value = (base64.b64decode(part, validate=True) for part in (one.key, one.value))
@@ -299,18 +359,27 @@ def _read_stored(console: session.Session, values: Mapping[bytes, bytes], at_onc
             yield from response.items
 
 
-def _write_all(console: session.Session, pairs: Sequence[ImportEntry], at_once: int) -> None:
-    """Write the keys in batches. If a batch fails, say how many keys are known to be written, and raise its error.
-    Raises `ConflictError` if a key has changed since the import compared it with the file.
+def _write_all(
+    console: session.Session,
+    pairs: Sequence[ImportEntry],
+    folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
+    at_once: int,
+) -> None:
+    """Write the keys in batches, and then each folder with its last keys. If a write fails, say how many keys are known
+    to be written, and raise its error. Raises `ConflictError` if a key has changed since it was compared with the file.
     """
+    total = len(pairs) + sum(len(keys) for _, keys in folders)
     written, values = 0, {pair.key: pair.value for pair in pairs}
     try:
         for batch in kv_requests.batches(values, values, at_once):
-            console.transient(f"{written:,} of {wording.count(len(pairs), 'key')} written")
+            console.transient(f"{written:,} of {wording.count(total, 'key')} written")
             _write(console, pairs[written : written + len(batch)])
             written += len(batch)
+        for folder, keys in folders:
+            kv_folder_copy.write(console, folder, keys)
+            written += len(keys)
     except (errors.TiercastError, KeyboardInterrupt):
-        console.message(f"the import stopped after writing {written} of {printing.count(len(pairs), 'key')}")
+        console.message(f"the import stopped after writing {written} of {printing.count(total, 'key')}")
         raise
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from coordinator.support import key_lines
 from tiercast import errors
 from tiercast.common import key_names, limits, redaction, wording
 
@@ -64,6 +65,7 @@ class Dump:
     values: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
     relative: set[bytes] = dataclasses.field(default_factory=set)
     """The keys of `values` that a file in Tiercast's format names without `/kv/`."""
+    folders: dict[str, key_lines.Folder] = dataclasses.field(default_factory=dict)
     notes: list[str] = dataclasses.field(default_factory=list)
     warnings: list[str] = dataclasses.field(default_factory=list)
     skipped: int = 0
@@ -90,6 +92,16 @@ def reject_snapshot(head: bytes | bytearray) -> None:
             "the file to import is a snapshot of etcd, not an export of its keys",
             hint="restore it with `etcdutl snapshot restore`, start etcd on the result, and import the output of "
             '`etcdctl get "" --prefix -w json`',
+        )
+
+
+def reject_missing_values(keys: Sequence[bytes]) -> None:
+    """Raise `UsageError` if there are any keys."""
+    if keys:
+        listed = wording.listing(map(_quote, keys[: wording.NAMES_LISTED]), total=len(keys))
+        raise errors.UsageError(
+            f"the file gives no value for {wording.count(len(keys), 'key')}: {listed}",
+            hint='for an empty value, write "value": ""',
         )
 
 
@@ -177,7 +189,7 @@ def _from_consul(objects: Sequence[dict[str, Any]]) -> Dump:
         dump.warnings.append(f"ignored unknown fields: {wording.listing(_quote(name.encode()) for name in ignored)}")
     pairs = list(zip(entries, written, strict=True))
     without_value = [one.key.encode() for one, fields in pairs if "value" not in fields and not one.key.endswith("/")]
-    dump.warn(without_value, "the file gives no value for {}, so the value will be empty")
+    reject_missing_values(without_value)
     doubtful = [one.key.encode() for one, fields in pairs if "flags" not in fields and not _is_text(one.value or b"")]
     dump.warn(doubtful, "read the value of {} as base64, as Consul does, but the result is not text")
     locks = [one.key.encode() for one in entries if one.flags in _CONSUL_LOCK_FLAGS]

@@ -116,8 +116,7 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
         raise errors.UsageError("--stages and --auto-revert require --prefix")
     if not prefix and "time_ms" not in target:
         return _revert_key(console, key, target.get("revision"), if_revision, review)
-    if not key:
-        raise errors.UsageError("KEY is empty", hint="name a prefix, or /kv/ for all keys")
+    key_names.reject_empty_prefix(key)
     if not target:
         raise errors.UsageError("--prefix requires --to", hint=f"run `tiercast kv history {_quote(key)} --prefix`")
     if if_revision is not None:
@@ -201,19 +200,20 @@ def _value_at(key: str, entries: Sequence[kv.HistoryEntry], revision: int) -> kv
 
 
 @click.command("drop-history")
-@click.argument("prefix", default="")
+@click.argument("prefix")
 @click.option("--older-than", type=options.Duration(), help="Keep what is needed to revert by this much, such as 7d.")
 @options.yes
 @options.system
 @printing.output_option("plain", "json", "yaml")
 def drop_history(prefix: str, older_than: float | None, form: str, *, yes: bool) -> int:
-    """Free quota by removing the history of all keys, or of the keys with PREFIX.
+    """Free quota by removing the history of the keys with PREFIX, which is /kv/ for all keys.
 
     The keys keep their values. This needs an administrator, and cannot be undone.
     """
     console = session.current()
+    key_names.reject_empty_prefix(prefix)
     age = f" that is older than {durations.format_duration(older_than)}" if older_than else ""
-    if not yes and not console.confirmed(f"remove all history under {prefix or key_names.ROOT}{age}?"):
+    if not yes and not console.confirmed(f"remove all history under {prefix}{age}?"):
         console.message("nothing was removed")
         return exits.Exit.INTERRUPTED
     answer = kv_requests.post(console, "drop-history", {"prefix": prefix, "older_than_s": older_than or 0.0})

@@ -19,7 +19,7 @@ from coordinator.cli.output import printing
 from coordinator.host import yes_option
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import durations, limits, wording
+from tiercast.common import durations, key_names, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket, taking
 
 if TYPE_CHECKING:
@@ -27,10 +27,16 @@ if TYPE_CHECKING:
 
 
 def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:
-    """Return the argument VALUE, or standard input if it is omitted or `-`. Raises `TooLargeError`."""
+    """Return the argument VALUE, or standard input if it is omitted or `-`. Raises `TooLargeError`, and
+    `UsageError` if the input is empty, as with an unset variable or after a failed command in a pipe.
+    """
     data = console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
     if len(data) > max_bytes:
         raise errors.TooLargeError(f"the value is too large (limit {max_bytes} bytes)")
+    if value in {None, "-"} and data in {b"", b"\n", b"\r\n"}:
+        raise errors.UsageError(
+            "no value was given, and standard input is empty", hint="to write an empty value, give '' as VALUE"
+        )
     return data
 
 
@@ -150,6 +156,7 @@ def take(prefix: str, ttl: float, *, follow: bool, keep_going: bool = False) -> 
     is 4.
     """
     console, count, first_code = session.current(), 0, 0
+    key_names.reject_empty_prefix(prefix)
     kv_lock.check_ttl(ttl)
     consumer = taking.Consumer(
         console.client(), prefix, lambda: console.random.token(16), follow=follow, now=console.clock.monotonic

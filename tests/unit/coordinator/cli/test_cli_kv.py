@@ -115,10 +115,10 @@ def test_deleting_a_prefix_needs_confirmation_and_one_key_does_not(cli: terminal
     assert cli.system.request(Verb.KV_DELETE).prefix
 
 
-def test_a_transaction_is_json_and_both_branches_exit_well(cli: terminal.Terminal) -> None:
+def test_a_transaction_is_json_and_a_false_condition_without_a_branch_is_a_conflict(cli: terminal.Terminal) -> None:
     text = b'{"compare": [{"key": "lock"}], "success": [{"op": "put", "key": "lock", "value": "me"}]}'
     done = cli.run("kv", "txn", stdin=text)
-    assert done.exit == 0
+    assert (done.exit, cli.run("kv", "txn", "--detailed-exitcode", stdin=text).exit) == (4, 2)
     assert done.out == "failure, revision 45\nget: 1 key\n  /kv/app/leader = n1\nput: done\n"
     wrong = cli.run("kv", "txn", stdin=b"[1]")
     assert (wrong.exit, "is not a JSON object" in wrong.stderr) == (64, True)

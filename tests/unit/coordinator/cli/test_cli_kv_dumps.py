@@ -100,8 +100,6 @@ def test_the_store_of_a_system_in_the_same_etcd_is_not_imported(cli):
         ([consul_key(b"a", b"", flags=42)], "flags of 1 key"),
         ([consul_key(b"a", b"", namespace="shop")], "namespace"),
         (etcd({"key": coded(b"a"), "value": ""}, count=3), "etcd found 3 keys"),
-        (b'{"key": "/kv/a"}', "no value for 1 key"),
-        ([{"key": "a"}], "no value for 1 key"),
         ([{"key": "a", "value": "", "comment": "x"}], "comment"),
     ],
 )

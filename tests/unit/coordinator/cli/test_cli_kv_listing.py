@@ -89,5 +89,7 @@ def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(cli):
     )
     cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=(kv.Response(op="get"),))]
     keys = ("status/a1/till", f"/kv/sales/a1/{'0' * 16}-{1:010d}", "/kv/sales/a1/notes")
-    done = cli.run("kv", "import", "--dry-run", stdin="\n".join(json.dumps({"key": key}) for key in keys).encode())
+    done = cli.run(
+        "kv", "import", "--dry-run", stdin="\n".join(json.dumps({"key": key, "value": ""}) for key in keys).encode()
+    )
     assert (done.exit, "skipped 2 keys" in done.stderr, "1 new" in done.stderr) == (0, True, True)

@@ -166,7 +166,9 @@ async def test_the_past_is_exact_or_refused_after_any_changes(world, monkeypatch
                 elif action < 0.85:
                     await delete(world, key)
                 elif action < 0.92:
-                    await world.call(V.KV_DROP_HISTORY, kv.DropHistory(older_than_s=rng.choice((0, 0.05, 0.2))))
+                    await world.call(
+                        V.KV_DROP_HISTORY, kv.DropHistory(prefix="/kv/", older_than_s=rng.choice((0, 0.05, 0.2)))
+                    )
                 elif step % 2 or not is_listed:
                     await world.list_prefixes(*["flags/"] * (is_listed := not is_listed))
                 await note_time(world)

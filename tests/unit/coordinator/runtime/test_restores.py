@@ -143,6 +143,10 @@ def test_an_isolated_copy_and_the_system_reject_what_the_other_has_signed(tmp_pa
 @pytest.fixture(scope="module")
 def archive():
     values = {b"/kv/app/a": b"1", b"/kv/app/b": b"\xff", b"/kv/other": b"", b"/kv-history/x": b"", b"/private/x": b""}
+    return to_archive(values)
+
+
+def to_archive(values):
     state = adoption.with_puts(mvcc.State(), tuple(commands.put(key, value) for key, value in values.items()))
     data = b"".join(snapshot.encode(snapshot.Header(snapshot.FORMAT, CLUSTER, log.NOTHING, ()), state))
     manifest, output = backup_archive.Manifest(CLUSTER, "c1", names.Version(1, 1), 0.0, {}, len(data), ()), io.BytesIO()
@@ -162,6 +166,20 @@ def test_an_export_has_only_the_keys_of_users(tmp_path, archive):
         {"key": "L2t2L2FwcC9i", "value": "/w==", "encoding": "base64"},
         {"key": "/kv/other", "value": ""},
     ]
+
+
+def test_an_export_has_the_schema_and_the_sections_of_a_whole_folder(tmp_path):
+    sections = [{"selector": "site:b1", "values": {"tax": "7"}}]
+    records = {b"/kv-schemas/till/": b"{}", b"/kv-sites/till/": json.dumps(sections).encode()}
+    data, key = to_archive({b"/kv/till/tax": b"19"} | records), {"key": "/kv/till/tax", "value": "19"}
+    for words, lines in (
+        (("till/",), [{"folder": "/kv/till/", "schema": {}, "sections": sections}, key]),
+        (("till/t", "--base"), [key]),
+        (("other/",), []),
+    ):
+        done = export(tmp_path, data, *words)
+        assert (done.exit_code, list(map(json.loads, done.stdout.splitlines()))) == (0, lines)
+    assert isinstance(export(tmp_path, data, "till/t").exception, errors.RefusedError)
 
 
 @pytest.mark.parametrize("prefix", ["/", "/kv", "/private/"])

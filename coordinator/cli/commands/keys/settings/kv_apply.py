@@ -155,7 +155,7 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     if prune and not wanted.texts:
         raise errors.RefusedError(
             f"the file contains no keys, so --prune would empty {kv_changes.format_key(folder.encode())}",
-            hint="to delete all keys of the folder, use `tiercast kv del --prefix`",
+            hint="to delete all keys of the folder, use `tiercast kv del PREFIX --prefix`",
         )
     plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
     if given.sites is not None:

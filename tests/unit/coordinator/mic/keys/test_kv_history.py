@@ -61,7 +61,7 @@ async def test_only_the_executed_branch_and_only_existing_keys_get_entries(world
         for _ in range(2):
             assert [one["op"] for one in (await world.call(V.KV_TXN, either))["responses"]] == ["put", "put", "delete"]
             world.clock.now += 1
-        await world.call(V.KV_DELETE, kv.Delete(key="", prefix=True), token=deploy)
+        await world.call(V.KV_DELETE, kv.Delete(key="/kv/", prefix=True), token=deploy)
         assert await world.changes("flags/a") == [("delete", "deploy"), ("failure", "admin")]
         assert await world.changes("flags/b") == [("delete", "deploy"), ("1", "admin")]
         assert await world.changes("flags/c") == []
