@@ -272,4 +272,5 @@ class Client:
     def _add_address(self, url: str) -> None:
         """Add a new address of the API, because a migration that moves the API may remove the old addresses."""
         self._system = known_addresses.with_moved(self._system, url, self._api.announced)
-        self._api = transport.create(self._system, self._retry_s)
+        former, self._api = self._api, transport.create(self._system, self._retry_s)
+        former.close()  # the move would wait for its idle connections

@@ -100,6 +100,7 @@ class Channel:
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()
         self._refresh_at, self._refreshes = math.inf, 0
+        self._successor = client.addresses.successor
         self._own_slots = slots = ownership.PerProcess[dict[Hashable, _Slot]](dict, _close_slots)
         self._busy_threads = ownership.PerProcess[set[int]](set)
         weakref.finalize(self, lambda: _close_slots(slots.get()))
@@ -229,6 +230,11 @@ class Channel:
             if api_client.code_of(error) in errors.OUTAGE:
                 return False
             endpoints = ()  # the caller's own request will report the error
+        if (successor := self._client.addresses.successor) != self._successor:
+            self._successor = successor
+            for slot in list(self._slots.values()):  # the move would wait for an idle connection of another event loop
+                if (connection := slot.connection) is not None:
+                    connection.retire()
         if self._is_active and self._client.addresses.announced:
             self._plan_refresh(0)
         usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]
@@ -260,9 +266,13 @@ class Channel:
 
 
 def _request_endpoints(client: https.HttpsClient) -> tuple[kv.Endpoint, ...]:
+    """Return the addresses for direct connections. A client that cannot follow a move of the API gets none, so that it
+    stays at the old web role, where the move notices it.
+    """
     ask = api_client.Ask(path=f"{key_requests.KV}/endpoints", timeout_s=DISCOVERY_S, patient=False)
     with contextlib.closing(client.copy()) as own:
-        return own.call(ask).as_(kv.Endpoints).endpoints
+        answer = own.call(ask)
+    return () if client.addresses.is_left_behind else answer.as_(kv.Endpoints).endpoints
 
 
 def _start_search(client: https.HttpsClient, endpoint: kv.Endpoint, silent: direct_connection.Connection) -> bool:

@@ -23,7 +23,7 @@ import msgspec
 from tiercast import direct_requests, errors, transactions, transport
 from tiercast.api import frames, kv
 from tiercast.common import backoff
-from tiercast.connection import key_requests, polling, time_limits
+from tiercast.connection import https, key_requests, polling, time_limits
 from tiercast.connection.portable import ownership, runtimes, threads
 
 RENEWALS = 3  # per time to live, at least
@@ -266,6 +266,8 @@ class Lease:
     def _next_renewal_at(self) -> float:
         """The time of the next renewal. On a slow line, renewals take at most half of the time."""
         interval_s = max(SHORTEST_INTERVAL_S, self.ttl_s - FAILOVER_S, 2 * self._took_s)
+        if self._api.channel is None:
+            interval_s = min(interval_s, https.REPEATABLE_IDLE_S)  # only a connected client learns of a move of the API
         return self._until - self.ttl_s + min(interval_s, self.ttl_s / RENEWALS)
 
     def _renew(self, earlier_attempts: int) -> None:

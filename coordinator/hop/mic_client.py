@@ -62,6 +62,8 @@ class ClientMachine:
         self.subscriber = subscriber.Subscriber(me, receiver, boot=0)
         self.asks = requests.RequestTracker()
         self.asks.accepted = limits.REQUESTS_IN_FLIGHT + limits.LONG_POLLS
+        self.handlers: dict[str, Callable[[bytes], bytes]] = {}
+        """The functions that respond to the coordinator's requests, by operation."""
 
     @property
     def deadline(self) -> float:
@@ -124,13 +126,21 @@ class ClientMachine:
             if isinstance(output, events.Close):  # the end of a connection to a frozen peer is reported much later
                 outputs += self._filter_outputs(self.asks.on_disconnect(output.link))
             if isinstance(output, requests.RequestReceived):
-                outputs += self._filter_outputs(self.asks.answer(output.link, output.id, "not_allowed", b""))
+                outputs += self._filter_outputs(self.asks.answer(output.link, output.id, *self._respond(output)))
             elif isinstance(
                 output,
                 _INNER | requests.Answered | subscriber.ParentConnected | subscriber.ParentDisconnected,
             ):
                 outputs.append(output)
         return tuple(outputs)
+
+    def _respond(self, request: requests.RequestReceived) -> tuple[str, bytes]:
+        if (handler := self.handlers.get(request.verb)) is None:
+            return errors.NotAllowedError.code, b""
+        try:
+            return "", handler(request.data)
+        except errors.TiercastError as error:
+            return error.code, b""
 
 
 def _accept_any_document(_body: bytes) -> object_verifier.Refusal | None:
@@ -148,6 +158,7 @@ class Upstream:
     def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:
         self._clock = ground.clock
         self._machine = ClientMachine(me, content)
+        self.handlers = self._machine.handlers
         self.driver = driver.Driver(self._machine, ground, self._perform)
         self._numbers = 0
         self._answers: dict[int, Callable[[str, bytes], None]] = {}

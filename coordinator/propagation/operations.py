@@ -19,6 +19,7 @@ from coordinator.propagation.keys import reader_table
 from coordinator.propagation.parent import requests, restart_permits
 from coordinator.propagation.protocol import (
     activity,
+    api_clients,
     exec_orders,
     join_messages,
     orders,
@@ -57,6 +58,7 @@ class HandlingComponent(enum.Enum):
     RELAY = "Site relay"
     COORDINATOR = "Coordinator"
     WORKER = "Worker process"
+    WEB_ROLE = "Web role"
 
 
 class RejectedError(Exception):
@@ -170,6 +172,11 @@ READ_ARTIFACT = Operation(
     "read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, HandlingComponent.RELAY, binary=True
 )
 INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, HandlingComponent.RELAY, binary=True)
+
+# From the coordinator to a web role, which has no other parent
+WS_REDIRECT = Operation(
+    "ws.redirect", api_clients.Redirect, api_clients.Remaining, _PARENT, HandlingComponent.WEB_ROLE, since=14
+)
 
 # From a local command to the server agent
 STOP = Operation("stop", _Empty, _Empty, _LOCAL)

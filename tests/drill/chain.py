@@ -126,6 +126,8 @@ class Chain:
         self.program, self.root, self.verbose = str(program), root, verbose
         self.branches, self.clients, self.writers, self.customers = {}, {}, {}, {}
         self.coordinators = [COORDINATOR]
+        self.stand_in = ""
+        """The server that has taken over the coordinator and the web role from the first one, if any."""
         self.record = record.Record(root / "journals")
         self.lines = {}
         """The state of each line that is not up."""
@@ -166,12 +168,13 @@ class Chain:
             self.record.violations.append(f"P7: `tiercast {' '.join(words)}` crashed: {done.stderr[-300:]}")
         return done
 
-    def begin(self, *words):
+    def begin(self, *words, variables=None):
         """Start `tiercast` at the operator's desk, and return its process."""
         with (self.root / "commands.log").open("ab") as log:
             return subprocess.Popen(
                 [*network.inside(network.HEAD_OFFICE), self.program, *words],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment, cwd=self.root,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.root,
+                env=self._environment | (variables or {}),
             )  # fmt: skip
 
     def must(self, *words, **how):
@@ -210,6 +213,8 @@ class Chain:
         for order, server in enumerate(self.coordinators[1:], 2):
             added = {f"{kind}{order}": {"type": kind, "order": order} for kind in ("mic", "ws")}
             core, head_office[server] = core | added, list(added)
+        if self.stand_in:
+            head_office = {COORDINATOR: ["dc1", "ic1"], self.stand_in: ["mic1", "ws1"]}
         shop_params = {
             "command": [os.path.realpath(sys.executable), "-IS", "{artifact:app}/shop.py"],
             "artifacts": {"app": "shop/{var:release}"},

@@ -62,6 +62,7 @@ from coordinator.propagation.outbox import messages as outbox_messages
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import (
     activity,
+    api_clients,
     effective,
     exec_orders,
     join_messages,
@@ -334,6 +335,8 @@ _JSON: dict[str, Any] = {
     "history of releases": dict[str, retention.RoleHistory],
     "roster": people.Roster,
     "events of MIC": views.EventsView,
+    "ws redirect": api_clients.Redirect,
+    "ws remaining clients": api_clients.Remaining,
     "ws certificate request": ws_certificate.CertificateRequest,
     "ws certificate": ws_certificate.Issued,
     "session login": sessions.Login,

@@ -28,9 +28,10 @@ def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
     unsigned = {
         name for name, row in operations.TABLE.items() if operations.SenderKind.PARENT in row.senders and not row.signed
     }
-    assert unsigned - READ_ONLY == {"boot", "reject-copy", "interim"}, (
+    assert unsigned - READ_ONLY == {"boot", "reject-copy", "interim", "ws.redirect"}, (
         "the boot counter can only be raised, and only by a limited amount; `reject-copy` does no more than a `Bye` "
-        "frame, and `interim` no more than an offer, whose objects the server verifies"
+        "frame, and `interim` no more than an offer, whose objects the server verifies; a web role has no parent but "
+        "the coordinator"
     )
 
 

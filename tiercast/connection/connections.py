@@ -159,12 +159,28 @@ class Connection:
         )
 
 
+_Idle = dict[Server, collections.deque[Connection]]
+_pools: dict[int, _Idle] = {}
+
+
+def close_idle_connections(server: Server) -> None:
+    """Close the idle connections to a server in all pools of this process."""
+    for idle in list(_pools.values()):
+        _close_all({server: idle.get(server, collections.deque())})
+
+
+def _drop_pool(idle: _Idle) -> None:
+    _pools.pop(id(idle), None)
+    _close_all(idle)
+
+
 class Pool:
     """The idle connections of one client. Threads may share a pool, and a forked process starts with an empty one."""
 
     def __init__(self) -> None:
-        self._idle: dict[Server, collections.deque[Connection]] = {}
-        weakref.finalize(self, _close_all, self._idle)
+        self._idle: _Idle = {}
+        _pools[id(self._idle)] = self._idle
+        weakref.finalize(self, _drop_pool, self._idle)
 
     def acquire(self, server: Server, idle_s: float) -> Connection | None:
         """Return the most recently used connection to a server that has been idle for less than `idle_s` seconds,

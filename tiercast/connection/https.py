@@ -5,6 +5,7 @@
   reach a coordinator. `failover` decides when to pass over a silent server.
 - If a change gets no response, the client sends it again only if it is repeatable, because the change may already
   have been made.
+- If a server announces that the API is moving, the client turns to the new address once it has verified that address.
 - A connection is used again if the server has not closed it.
 - A proxy's error page counts as a missing response.
 - Refused connections are retried briefly (see `retry`).
@@ -46,6 +47,8 @@ IDLE_S = 2.0
 unnoticed, the outcome of that change is unknown, so only a caller that repeats its requests should allow more.
 """
 REPEATABLE_IDLE_S = 20.0  # the web role closes a connection that has been idle for 30 s
+MOVE_S = 2.0  # for the check of the address to which the API is moving, which delays a response
+RECHECK_MOVE_S = 4.0  # after such a check has failed
 _REPEATABLE = re.compile(r"/kv/(put|delete|txn|leases(/\d+/(keepalive|revoke))?)|/cfg/(apply|rollback)")
 """The changes that are safe to repeat with their idempotency key. A second lease is never used, and expires."""
 _READS = frozenset(f"{api_client.CFG}/{name}" for name in ("validate", "plan", "diff"))
@@ -79,6 +82,7 @@ class HttpsClient:
         self.ca, self._tls = context.ca, ownership.PerProcess[dict[type, ssl.SSLContext]](dict)
         self._tls.get()[ssl.SSLContext] = _pinned_context(context.ca)
         self.place = context.servers[0]
+        self._check_move_at = -math.inf
 
     @property
     def tls(self) -> ssl.SSLContext:
@@ -99,11 +103,34 @@ class HttpsClient:
         """
         sent = self.token.text
         try:
-            return await self._send_within_limit(runtime, ask)
+            answer = await self._send_within_limit(runtime, ask)
         except api_client.ProblemError as problem:
             if not self.token.replace_if_rejected(sent, problem):
                 raise
-        return await self._send_within_limit(runtime, ask)
+            answer = await self._send_within_limit(runtime, ask)
+        if answer.moved and not await self._follow_move(runtime, answer):
+            return msgspec.structs.replace(answer, moved="")
+        return answer
+
+    async def _follow_move(self, runtime: runtimes.Runtime, answer: api_client.Answer) -> bool:
+        """Leave the server of a response if its successor responds with a certificate from the CA, and return whether
+        it does. The check carries no token.
+        """
+        old, new = parse_address(answer.place), parse_address(answer.moved)
+        if new == old or time.monotonic() < self._check_move_at:
+            return False
+        connection = self.take_connection(new, is_repeatable=True)
+        limited = runtimes.Limited(runtime, MOVE_S)
+        try:
+            await self.open(limited, connection, CONNECT_S)
+            await self.exchange(limited, connection, _PROBE, is_stream=False)
+        except (OSError, errors.ProtocolError, runtimes.Interrupted):
+            self.addresses.record_failure(new)
+            self._check_move_at = time.monotonic() + RECHECK_MOVE_S
+            return False
+        self.addresses.turn_to(new)
+        connections.close_idle_connections(old)
+        return True
 
     async def _send_within_limit(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> api_client.Answer:
         if ask.limit_s == math.inf:
@@ -132,7 +159,10 @@ class HttpsClient:
 
     def _follow_any(self, ask: api_client.Ask) -> Iterator[bytes]:
         self._pool.close()  # a stream is not repeated, so it gets a new connection
-        _, connection, response = runtimes.run(self._new_request(runtimes.BLOCKING, ask, is_stream=True).run())
+        answer, connection, response = runtimes.run(self._new_request(runtimes.BLOCKING, ask, is_stream=True).run())
+        if answer.moved and runtimes.run(self._follow_move(runtimes.BLOCKING, answer)):
+            connection.close()
+            _, connection, response = runtimes.run(self._new_request(runtimes.BLOCKING, ask, is_stream=True).run())
         try:
             yield from _lines(connection, response, ask.timeout_s)
         except OSError as error:
@@ -201,7 +231,7 @@ class HttpsClient:
         as_of = headers.get(api_client.AS_OF.lower(), "")
         answer = api_client.answered(response.status, bytes(response.body), as_of)
         self.addresses.learn(headers.get(api_client.SERVERS.lower(), ""))
-        moved = self._add_address(headers.get(api_client.MOVED.lower(), ""))
+        moved = self.addresses.learn_move(headers.get(api_client.MOVED.lower(), ""))
         return msgspec.structs.replace(
             answer,
             place=connection.url,
@@ -209,17 +239,6 @@ class HttpsClient:
             announced=self.addresses.announced,
             unsaved_reason=self.addresses.unsaved_reason,
         )
-
-    def _add_address(self, moved: str) -> str:
-        """Add the new address that a server has announced to the addresses for later requests. Return the new
-        address, or an empty string if it is missing or invalid.
-        """
-        try:
-            if moved:
-                self.addresses.follow_move(moved)
-        except errors.UsageError:
-            return ""
-        return moved
 
 
 def _check_size(response: http_messages.Response, limit_bytes: int) -> None:

@@ -4,6 +4,8 @@
 - The learned addresses are those that a verified web role announced last. If the addresses come from a context, they
   are kept in the `address_cache`. A client never writes the contexts file.
 - An address that has failed is tried last, and a learned one that has never worked comes after all others.
+- Once a client has reached the address to which the API is moving, all clients of the process that were given the same
+  addresses and CA turn to it, because the move waits until the old address is unused.
 """
 
 import contextlib
@@ -25,6 +27,9 @@ RETURN_S = 300.0
 """How long a client prefers a learned address to an own address that has failed. An attempt can cost seconds."""
 
 Server = tuple[str, int]
+
+_moves: dict[tuple[str, tuple[str, ...]], Server] = {}
+"""The verified address to which the API has last moved, by a context's CA and own addresses."""
 
 
 def parse(server: str) -> Server:
@@ -123,6 +128,11 @@ class KnownAddresses:
         self._learned = self._without_own(context.learned_servers)
         self._failed_at: dict[Server, float] = {}
         self._worked: set[Server] = set()
+        self._system = context.ca, tuple(context.own_servers)
+        self.successor: Server | None = None
+        """The address to which the API has last moved, once this process has reached it."""
+        self._moved_at = -math.inf
+        self._announced_move: Server | None = None
         self.port_note = explain_port(context.own_servers)
         self.announced = ""
         """The last announcement of a web role."""
@@ -135,6 +145,20 @@ class KnownAddresses:
 
     def in_order(self) -> list[Server]:
         """Return the addresses in the order in which the next request should try them."""
+        if (moved := _moves.get(self._system)) is not None and moved != self.successor:
+            self.turn_to(moved)
+        servers, successor = self._by_failures(), self.successor
+        is_preferred = successor not in self._failed_at and self._clock.monotonic() < self._moved_at + RETURN_S
+        return list(dict.fromkeys((successor, *servers))) if successor and is_preferred else servers
+
+    def turn_to(self, server: Server) -> None:
+        """Prefer the address to which the API is moving, after it has presented a certificate from the CA."""
+        self._add_own(_to_url(server))
+        self.record_success(server)
+        self.successor = _moves[self._system] = server
+        self._moved_at = self._clock.monotonic()
+
+    def _by_failures(self) -> list[Server]:
         failed_at = self._failed_at.copy()
         if all(server in failed_at for server in (*self._own, *self._learned)):
             self._reload()
@@ -155,8 +179,22 @@ class KnownAddresses:
         self._failed_at.pop(server, None)
         self._worked.add(server)
 
-    def follow_move(self, url: str) -> None:
-        """Add the address to which a web role has moved. Raises `UsageError` if the address is invalid."""
+    def learn_move(self, url: str) -> str:
+        """Add the address that a response has announced as its server's successor to the learned ones. Return the
+        address, or an empty string if it is missing or invalid.
+        """
+        self._announced_move = next(iter(parse_valid([url])), None) if url else None
+        if self._announced_move is None:
+            return ""
+        self._learned = self._without_own((url, *self.learned_urls))
+        return url
+
+    @property
+    def is_left_behind(self) -> bool:
+        """Whether the last response has announced a successor that this process has not reached."""
+        return self._announced_move not in {None, self.successor}
+
+    def _add_own(self, url: str) -> None:
         if parse(url) not in self._own:
             current = self._context.with_servers(list(map(_to_url, self._own)), self.learned_urls)
             moved = with_moved(current, url, self.announced)

@@ -15,6 +15,8 @@ from coordinator.api.etcd import budgets
 from coordinator.hop import streams, tls_transport
 from coordinator.host import descriptors, logs
 from coordinator.mic.kv import limit_usage
+from coordinator.propagation.protocol import api_clients
+from coordinator.trust import tokens
 from tiercast import errors
 from tiercast.api import frames
 from tiercast.common import limits, redaction
@@ -102,6 +104,16 @@ class Server:
         scope, budget = limit_usage.DIRECT_PORT, self._responses
         yield limit_usage.Usage(scope, "connections", len(self.sessions), limit)
         yield limit_usage.Usage(scope, "response bytes", budget.held_bytes, budget.unreserved_bytes)
+
+    def ask_to_reconnect(self) -> None:
+        """Ask every client to connect again, for which it first sends a request to a web role."""
+        for client in list(self.sessions):
+            client.ask_to_reconnect()
+
+    def list_asked_clients(self) -> list[api_clients.Client]:
+        """Return the clients that have been asked to connect again, and have not done so."""
+        calls = (client.call() for client in self.sessions if client.must_reconnect)
+        return [api_clients.Client(call.source, tokens.public_id(call.token) or "") for call in calls]
 
     def _forget(self, client: session.Session) -> None:
         if client in self.sessions:

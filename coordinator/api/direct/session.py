@@ -88,6 +88,7 @@ class Session(asyncio.Protocol):
         self._windows: dict[int, _Window] = {}
         self._is_reading = True
         self.is_closed = False
+        self.must_reconnect = False
         self._lost = asyncio.Event()
         self.token = ""
         self.greeted: asyncio.Future[bool] = self._loop.create_future()
@@ -112,6 +113,15 @@ class Session(asyncio.Protocol):
             self._loop.call_later(CLOSE_S, self._transport.abort)
             self._end()
 
+    def ask_to_reconnect(self) -> None:
+        """End the waits and reject all further requests, with an error after which the client connects again. The
+        connection stays open until the client has read that error.
+        """
+        self.must_reconnect, self._active_at = True, self._loop.time()
+        for number, task in self.waits.items():
+            if task.cancel():
+                self._outgoing.send(_error_response(number, _reconnect_error()))
+
     async def wait_until_lost(self) -> None:
         await self._lost.wait()
 
@@ -130,7 +140,7 @@ class Session(asyncio.Protocol):
         for task in self.waits.values():
             task.cancel()
         self.resume_writing()  # the calls that wait for a turn notice the end
-        self._backend.disconnect(self._id, by_client=by_client)
+        self._backend.disconnect(self._id, by_client=by_client and not self.must_reconnect)
         self._on_closed(self)
 
     # --- called by the transport --------------------------------------------------------------------------------------
@@ -212,7 +222,9 @@ class Session(asyncio.Protocol):
         number = request.number
         if number in self.calls or number in self.waits:
             raise errors.ProtocolError(f"request {number} is still in progress, so its number cannot be used")
-        if request.verb == frames.REPORT:
+        if self.must_reconnect:
+            self._outgoing.send(_error_response(number, _reconnect_error()))
+        elif request.verb == frames.REPORT:
             if self._backend.try_acknowledge(self.token, request.body, self._id):
                 self._backend.count(_ACK, "")
             else:
@@ -394,6 +406,10 @@ def _to_repeated_call(verb: str, call: base.Call, body: bytes) -> base.Call:
         poll = msgspec.structs.replace(poll, revision=first)
         return msgspec.structs.replace(call, body=msgspec.json.encode(poll))
     return call
+
+
+def _reconnect_error() -> errors.NoCoordinatorError:
+    return errors.NoCoordinatorError("the API is moving to another address", hint="connect again")
 
 
 def _to_unknown_outcome(error: errors.TiercastError) -> errors.UnknownOutcomeError:

@@ -104,6 +104,7 @@ class Forwarder:
         """`connections` is the number of client connections that the process can keep open for long polls."""
         self._connections = connections
         self._by_token: Counter[str] = Counter()
+        self._watches: set[anyio.CancelScope] = set()
         self.clock = clock
         self._upstream = upstream
         self._kept = memory
@@ -125,13 +126,24 @@ class Forwarder:
         self._check_room(route, metadata.token)
         self.waiting += 1
         self._by_token[metadata.token] += 1
+        scope = anyio.CancelScope()
+        if route.verb is base.Verb.KV_WATCH:
+            self._watches.add(scope)
         try:
-            return await self._long_poll(route, metadata, request, wait_s)
+            with scope:
+                return await self._long_poll(route, metadata, request, wait_s)
+            return await self._long_poll(route, metadata, request, 0.0)
         finally:
+            self._watches.discard(scope)
             self.waiting -= 1
             self._by_token[metadata.token] -= 1
             if not self._by_token[metadata.token]:
                 del self._by_token[metadata.token]
+
+    def end_watches(self) -> None:
+        """Respond to the pending watches of keys now, as if their time were up."""
+        for scope in self._watches:
+            scope.cancel()
 
     @property
     def capacity(self) -> int:

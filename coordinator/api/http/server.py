@@ -40,10 +40,6 @@ SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request agai
 LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the client can read the answer
 REQUEST_ID = "X-Request-Id"
 IDEMPOTENCY_KEY = "Idempotency-Key"
-MOVED = "Tiercast-Moved-To"
-"""The response header that gives the web role's current address to a client that has connected to a former address.
-The client can then update its CLI context.
-"""
 SERVERS = "Tiercast-Servers"
 """The response header that lists the addresses of the web roles that a client may use, separated by commas."""
 LAST_EVENT = "Last-Event-ID"

@@ -18,7 +18,7 @@ def page(view: migration.MigrationView, wall_s: float) -> Iterator[str]:
         yield f"  may be unable to reconnect: {', '.join(view.stranded)}"
     if view.outdated:
         yield (
-            "  these join tokens or CLI contexts "
+            "  these clients or join tokens "
             f"{'need' if view.state in {'done', 'cancelled'} else 'will need'} a new address:"
         )
     yield from (f"    {item}" for item in view.outdated)

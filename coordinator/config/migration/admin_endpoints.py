@@ -8,7 +8,7 @@ Clients may be watching the migration through a web server's former address. The
 the web server stops listening on the former one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import msgspec
 
@@ -27,6 +27,40 @@ poll again within seconds after their web role has restarted.
 _KNOWN = "waiting clients have learned"
 
 AdminEndpoints = tuple[admin_access.AdminEndpoint, ...]
+
+
+class Move(msgspec.Struct, frozen=True):
+    """The addresses of the API that one step closes."""
+
+    url: str
+    """The address that clients should use instead."""
+    closing: AdminEndpoints
+    """The endpoints on connected servers that lose their current address or a former one."""
+    removed: AdminEndpoints
+    """Those of `closing` that lose their current address."""
+
+
+def find_move(
+    active: expansion.Expanded, after: expansion.Expanded, reached: Collection[tuple[str, int]], away: kinds.Servers
+) -> Move | None:
+    """Return how the API moves between two documents, or None if no client has to turn to another address. `reached`
+    has the addresses and ports that administrators have used, and `away` has the offline servers.
+    """
+    old = tuple(endpoint for endpoint in admin_access.endpoints(active) if endpoint.server not in away)
+    new = admin_access.endpoints(after)
+    kept = admin_access.listen_addresses(new)
+    on_any_address = {(one.server, one.port) for one in (*old, *new) if one.address == expansion.ANY_ADDRESS}
+    unaffected = on_any_address.intersection((one.server, one.port) for one in new)
+    closing = tuple(
+        one
+        for one in old
+        if not admin_access.listen_addresses((one,)) <= kept and (one.server, one.port) not in unaffected
+    )
+    staying = [one for one in old if one.address_and_port in kept and one.address != expansion.ANY_ADDRESS]
+    if not closing or not staying:
+        return None
+    successor = max(staying, key=lambda one: (one in closing, one.address_and_port in reached))
+    return Move(successor.url, closing, tuple(one for one in closing if one not in staying))
 
 
 def reached_fact_key(place: tuple[str, int]) -> str:

@@ -96,6 +96,8 @@ class Precondition(msgspec.Struct, frozen=True):
     """Whether the precondition will never be met just by waiting. If so, the migration stops until an administrator
     resumes it.
     """
+    pauses: bool = False
+    """Whether the migration pauses, so that an administrator can decide to continue without the precondition."""
     protects_data: bool = False
     """Whether data depends on the precondition, so that `--strand` does not lift it."""
     hint: str = ""

@@ -15,7 +15,9 @@ _CLIENT_FACING = frozenset({core_params.MIC, core_params.WS})
 
 
 def context_update_commands(old: model.Document, new: model.Document) -> Iterator[str]:
-    """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
+    """For each admin API address that is removed, yield the command that points a CLI context to the new address, and
+    the new value of `TIERCAST_SERVER`.
+    """
     before = admin_access.endpoints(_expand_client_facing(old))
     after = admin_access.endpoints(_expand_client_facing(new))
     known = {endpoint.url for endpoint in after}
@@ -29,6 +31,7 @@ def context_update_commands(old: model.Document, new: model.Document) -> Iterato
             else ""
         )
         yield f"contexts with {endpoint.url}{note}: tiercast context servers {replacement.url}"
+        yield f"programs with {endpoint.url}: TIERCAST_SERVER must change to {replacement.url} before their next start"
 
 
 def replacement_join_address(old: model.Document, new: model.Document) -> str:

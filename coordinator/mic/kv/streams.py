@@ -10,6 +10,7 @@ import anyio
 
 from coordinator.mic.kv import operations
 from coordinator.mic.request import context
+from coordinator.propagation.protocol import api_clients
 from coordinator.support import metric_catalogue
 from tiercast import errors
 from tiercast.api import kv as kv_types
@@ -24,6 +25,8 @@ class DirectService:
 
     def __init__(self) -> None:
         self.list_endpoints: Callable[[], tuple[kv_types.Endpoint, ...]] = tuple
+        self.ask_to_reconnect: Callable[[], None] = lambda: None
+        self.list_asked_clients: Callable[[], list[api_clients.Client]] = list
         self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
         """The number of finished requests for each operation and error code."""
 

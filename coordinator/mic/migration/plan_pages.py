@@ -28,7 +28,7 @@ async def page(
         full=full,
         room=limits.PLAN_TEXT_BYTES,
     )
-    heading = f"after step {len(migration_plan.steps)}, these join tokens or CLI contexts need a new address:"
+    heading = f"after step {len(migration_plan.steps)}, these clients or join tokens need a new address:"
     text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text
     return msgspec.structs.replace(rendered, text=text), stale
 

@@ -35,7 +35,9 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
         return own_endpoints() + assign_standbys(ctx.state.expanded, context.server, next(turns))
 
     handler = server.Server(leader.Leader(served), _tls(context, own_endpoints, lambda: ctx.deps.authority))
-    ctx.component(streams.DirectService).list_endpoints = list_endpoints
+    direct = ctx.component(streams.DirectService)
+    direct.list_endpoints, direct.ask_to_reconnect = list_endpoints, handler.ask_to_reconnect
+    direct.list_asked_clients = handler.list_asked_clients
     ctx.component(limit_usage.Ports).meters[limit_usage.DIRECT_PORT] = handler.measure
     return handler
 

@@ -14,12 +14,12 @@ import ssl
 import anyio
 from aiohttp import web
 
-from coordinator import role
-from coordinator.api.http import answer_cache, server
+from coordinator import names, role
+from coordinator.api.http import answer_cache, forwarding, redirection, server
 from coordinator.config import admin_access, core_params
 from coordinator.hop import former_addresses, mic_client
 from coordinator.host import logs, metrics, ticks
-from coordinator.propagation import site_reader
+from coordinator.propagation import operations, site_reader
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
@@ -44,6 +44,9 @@ class WsRole:
         self._params: core_params.WsParams
         self._local_state: server_state.ServerState
         self._certificate: ws_certificate.CertificateManager
+        self._redirection: redirection.Redirection
+        self._redirected_in = names.NO_VERSION
+        """The revision in which the coordinator has last named a successor. The next revision cancels that."""
         self._link: mic_client.Upstream | None = None
         self._runner: web.AppRunner | None = None
         self._tls: ssl.SSLContext | None = None
@@ -70,6 +73,7 @@ class WsRole:
         Raises `RoleRefusedError` if the role cannot start.
         """
         self._context, self._params = context, params
+        self._redirection = redirection.Redirection(context.clock, self._replacement_url)
         try:
             self._local_state = server_state.load_for_role(context)
         except errors.TiercastError as problem:
@@ -117,7 +121,8 @@ class WsRole:
             admin=self._params.admin or _on_master_site(context),
             servers=lambda: self._announced,
         )
-        app.on_response_prepare.append(self._add_moved_header)
+        self._redirection.attach(app)
+        link.handlers[operations.WS_REDIRECT.name] = functools.partial(self._redirect, app[server.FORWARDER])
         self._reload_own_certificate()
         self._tls = tls.https_context(pair.certificate, pair.key)
         self._ends.labels("cluster").set(pair.validity[1])
@@ -133,14 +138,14 @@ class WsRole:
         assert self._runner is not None
         return await server.add_listener(self._runner, address, self._params.port, self._tls)
 
-    async def _add_moved_header(self, request: web.Request, response: web.StreamResponse) -> None:
-        """If a request arrived on one of the role's previous addresses, add a response header that gives the role's
-        current address.
-        """
-        local_address = None if request.transport is None else request.transport.get_extra_info("sockname")
-        if self._former is not None and local_address and local_address[0] in self._former.addresses:
-            current_endpoint = endpoints.Endpoint(self._context.address, self._params.port)
-            response.headers[server.MOVED] = f"https://{current_endpoint}"
+    def _replacement_url(self, address: str) -> str:
+        """Return the role's current URL if `address` is one of its former addresses."""
+        is_former = self._former is not None and address in self._former.addresses
+        return f"https://{endpoints.Endpoint(self._context.address, self._params.port)}" if is_former else ""
+
+    def _redirect(self, forwarder: forwarding.Forwarder, data: bytes) -> bytes:
+        operation, self._redirected_in = operations.WS_REDIRECT, self._context.view().version
+        return operation.encode_response(self._redirection.redirect(operation.decode_request(data), forwarder))
 
     def _local_config(self) -> answer_cache.LocalConfig | None:
         """Return the configuration that this server has accepted, together with its age. The age is the time since
@@ -220,6 +225,8 @@ class WsRole:
 
     async def configured(self, view: role.View) -> None:
         self._renewal_trigger.set()  # the document may give this server further names
+        if view.version != self._redirected_in:
+            self._redirection.successor = ""
         if self._link is not None:
             self._link.follow(server_state.coordinator_addresses(self._local_state, view.body))
             self._announce(view.body)

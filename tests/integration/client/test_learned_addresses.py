@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from coordinator.api import openapi
-from coordinator.api.http import server
+from coordinator.api.http import redirection, server
 from coordinator.host import metrics
 from coordinator.trust import authority, certificates, tls
 from tests.support import conditions, fake_mic, terminal
@@ -37,6 +37,8 @@ class Web:
         app = server.application(
             self.mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), servers=announce
         )
+        self.redirection = redirection.Redirection(clock.SystemClock(), lambda _address: "")
+        self.redirection.attach(app)
         self.runner = await server.serve(app, "127.0.0.1", 0, tls.https_context(certificate, key))
         self.url = f"https://127.0.0.1:{self.runner.addresses[0][1]}"
         return self
@@ -204,6 +206,27 @@ async def test_a_learned_address_with_another_ca_gets_no_token_and_is_passed_ove
     await responder(cluster.client())
     await a.runner.cleanup()
     assert await responder(cluster.client()) == b.url
+    assert outsider.mic.calls == []
+
+
+async def test_all_clients_of_a_process_turn_to_the_address_to_which_the_api_moves(three):
+    cluster, a, b, _ = three
+    cluster.announced, idle = [a], cluster.client()
+    a.redirection.successor = b.url
+    assert await responder(cluster.client()) == a.url
+    assert [await responder(client) for client in (idle, cluster.client())] == [b.url, b.url]
+
+
+async def test_a_successor_with_another_ca_gets_no_token_and_is_not_reported_as_the_new_address(three):
+    cluster, a, b, _ = three
+    outsider = await cluster.add(authority.create_authority("other", now()))
+    a.redirection.successor = outsider.url
+    with contextlib.closing(cluster.client()) as client:
+        answers = [await anyio.to_thread.run_sync(client.call, WHOAMI) for _ in range(2)]
+    assert [(answer.place, answer.moved) for answer in answers] == [(a.url, "")] * 2
+    assert client.addresses.is_left_behind
+    await a.runner.cleanup()
+    assert await responder(client) == b.url
     assert outsider.mic.calls == []
 
 

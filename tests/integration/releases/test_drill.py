@@ -19,3 +19,12 @@ def test_the_promises_hold_in_a_short_drill(tmp_path, pytestconfig):
     assert counts["requests"] > counts["failed requests"]
     assert counts["acknowledged writes"] > 0
     assert counts["logins"] > 0
+
+
+@pytest.mark.root
+@pytest.mark.programs
+@pytest.mark.extended
+def test_running_programs_follow_a_move_of_the_coordinator(pytestconfig):
+    command = [sys.executable, "-m", "tests.drill", "--seed", "22", "--replay", "move-coordinator"]
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

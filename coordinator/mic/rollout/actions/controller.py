@@ -321,8 +321,9 @@ async def _apply_decision(
             record = rollout_record.advance_step(record)
         case decide.Skip():
             record = _with_skipped(txn, record, decision)
-        case decide.Stop(reason):
-            record = rollout_record.with_state(record, State.STOPPED, reason)
+        case decide.Stop(reason) | decide.Pause(reason):
+            state = State.STOPPED if isinstance(decision, decide.Stop) else State.PAUSED
+            record = rollout_record.with_state(record, state, reason)
         case decide.Revert(reason, is_expired):
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)

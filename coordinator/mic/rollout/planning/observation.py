@@ -12,7 +12,7 @@ from coordinator.config.migration import admin_endpoints, kinds, steps
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import admin_endpoints as migration_admin_endpoints
-from coordinator.mic.migration import observe
+from coordinator.mic.migration import api_handover, observe
 from coordinator.mic.request import context, tracks
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout.planning import faults, owed_releases, replicas, restart_queue, withdrawn_changes
@@ -78,6 +78,7 @@ class Observer:
         """
         self._planned: tuple[object, int, steps.Outcome] | None = None
         self._plan_again_at = -math.inf
+        self._handover: api_handover.Handover | None = None
 
     async def observe(self, ctx: context.RequestContext, record: Record) -> decide.Observed:
         """Return the observed state of a rollout in progress."""
@@ -92,6 +93,8 @@ class Observer:
             narrowed_hold=owed_releases.hold_for_passing_changes(ctx, ctx.state, record),
             all_servers=frozenset(ctx.convergence.targets if record.is_halted and record.finishes_begun_sites else ()),
         )
+        if record.migration is not None and record.is_halted:
+            self._handover_for(record).note_halt(record)
         if not ctx.settled:
             return observed
         if record.current is not None:
@@ -102,7 +105,14 @@ class Observer:
         for check in () if is_out else PRECONDITIONS:
             if blocked := await check(ctx, record, observed):
                 return msgspec.structs.replace(observed, blocked=blocked)
+        if isinstance(step := observed.next_step, steps.Step):
+            return msgspec.structs.replace(observed, next_step=await self._handover_for(record).delay(ctx, step))
         return observed
+
+    def _handover_for(self, record: Record) -> api_handover.Handover:
+        if self._handover is None or not self._handover.is_for(record):
+            self._handover = api_handover.Handover(record)
+        return self._handover
 
     async def _with_servers(
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed

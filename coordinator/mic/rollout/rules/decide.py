@@ -107,6 +107,12 @@ class Stop(msgspec.Struct, frozen=True):
     """Whether the failure began before the change, so that a revert would not end it."""
 
 
+class Pause(msgspec.Struct, frozen=True):
+    """The decision to halt the rollout until an operator resumes or aborts it."""
+
+    reason: str
+
+
 class Revert(msgspec.Struct, frozen=True):
     """The decision to return every server to the document that the rollout started from."""
 
@@ -138,7 +144,7 @@ class Wait(msgspec.Struct, frozen=True):
     gates: tuple[kinds.Precondition, ...] = ()
 
 
-Decision = objects.HeldServers | Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
+Decision = objects.HeldServers | Release | Activate | Advance | Skip | Stop | Pause | Revert | Migrate | Finish | Wait
 
 
 class Observed(msgspec.Struct, frozen=True):
@@ -302,8 +308,8 @@ def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
     match observed.next_step:
         case steps.Step() as step:
             return observed.blocked or Migrate(step)
-        case steps.Wait(gates) if halting := [gate.closed for gate in gates if gate.halts]:
-            return Stop(halting[0])
+        case steps.Wait(gates) if halting := next((gate for gate in gates if gate.halts or gate.pauses), None):
+            return Stop(halting.closed) if halting.halts else Pause(halting.closed)
         case steps.Wait(gates):
             blocking = sorted({server for gate in gates if not gate.closed for server in gate.servers})
             cause = gates[0].closed or wording.listing(blocking)

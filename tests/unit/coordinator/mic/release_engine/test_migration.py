@@ -268,6 +268,10 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
             "contexts with https://10.1.0.11:8443 (contexts that are used before the last step are updated "
             "automatically): tiercast context servers https://10.1.0.99:8443"
         ),
+        (
+            "programs with https://10.1.0.11:8443: TIERCAST_SERVER must change to https://10.1.0.99:8443 before their "
+            "next start"
+        ),
     )
     assert all(one in answer["plan_text"] for one in reported)
     for _ in range(3):
