@@ -134,6 +134,8 @@ class RoleStarted(msgspec.Struct, frozen=True):
     name: names.RoleName
     patience_s: float = limits.READY_TIMEOUT_S
     """How long the role may now take to become healthy."""
+    steady_s: float = 0.0
+    """How long the role must then stay healthy to count as ready, if its parameters are new."""
 
 
 class RoleAppliedHot(msgspec.Struct, frozen=True):

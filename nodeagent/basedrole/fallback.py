@@ -48,9 +48,15 @@ def with_secrets(earlier: events.DesiredRole, wanted: events.DesiredRole) -> eve
     )
 
 
-def is_stateful_program(wanted: events.DesiredRole) -> bool:
-    """Return whether a program is declared to keep data."""
-    return wanted.params.get("stateful") is True or "standby" in wanted.params
+def may_interrupt(running: events.DesiredRole) -> bool:
+    """Return whether a role is a program that may be stopped because its start takes too long. A program with data may
+    be converting or copying it, and a one-off program must run to its end.
+    """
+    params = running.params
+    ready = params.get("ready")
+    is_one_off = params.get("restart") == "never" or (isinstance(ready, Mapping) and ready.get("done"))
+    has_data = params.get("stateful", bool(params.get("data_directory"))) or params.get("standby")
+    return running.type == references.PROCESS and not (has_data or is_one_off)
 
 
 def _with_pins(params: dict[str, Any], pins: Mapping[str, str]) -> dict[str, object]:

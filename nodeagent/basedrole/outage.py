@@ -28,7 +28,7 @@ class OutageTracker:
 
     def observe(self, phase: role_state.Phase, ack: messages.RoleAck, now: float) -> None:
         """Update `kind` and `deadline` from the role's current state."""
-        is_serving = ack.level is messages.Level.READY or ack.serves
+        is_serving = ack.level is messages.Level.READY or ack.serves or ack.health == role.Health.HEALTHY
         has_failed = ack.outcome is not messages.Outcome.OK
         if is_serving:
             if self._since is not None and self._is_planned:

@@ -244,7 +244,7 @@ class RoleRunner:
                 await self._end_instance(life)
             raise
         self._life = life
-        return events.RoleStarted(self.name, self._healthy_timeout_s(wanted))
+        return events.RoleStarted(self.name, self._healthy_timeout_s(wanted), kind.steady_s(params))
 
     async def _apply(self, old: events.DesiredRole, new: events.DesiredRole) -> events.RoleInput:
         if self._life is None:

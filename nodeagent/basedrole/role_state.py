@@ -16,6 +16,9 @@ A role falls back to its last *good* parameters. Parameters count as good in the
 Earlier parameters always get the current addresses of other roles. If the wanted parameters have failed, the earlier
 ones are tried with the wanted versions of their secrets, and then with their own; see `fallback`.
 
+A role that has restarted with new parameters is ready only once it has stayed healthy for `RoleStarted.steady_s`.
+Until then, the next replica does not take its turn, and the parameters cannot become good.
+
 A role that must start while the server waits for a download uses the *latest* parameters with which it was healthy,
 even if they are not good yet. Otherwise, a power cut shortly after a release would bring back the release before.
 
@@ -137,6 +140,9 @@ class RoleMachine:
         self._overdue = False
         self._ready_by: float | None = None
         self._good_at: float | None = None
+        self._steady_s = 0.0
+        """How long the role must stay healthy before it is ready, or 0 once it has done so."""
+        self._steady_at: float | None = None
         self._retry_at: float | None = None
         self._patience_s = limits.READY_TIMEOUT_S
         self._restart_requested = False
@@ -144,7 +150,7 @@ class RoleMachine:
 
     @property
     def deadline(self) -> float | None:
-        times = (self._ready_by, self._good_at, self._retry_at)
+        times = (self._ready_by, self._steady_at, self._good_at, self._retry_at)
         return min((time for time in times if time is not None), default=None)
 
     @property
@@ -239,16 +245,19 @@ class RoleMachine:
         return self._reconcile(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Handle the role's expired timers. There are three timers:
+        """Handle the role's expired timers. There are four timers:
 
-        - The readiness timer marks the role as overdue. A client with new secrets falls back instead.
+        - The steadiness timer makes a healthy role with new parameters ready.
+        - The readiness timer makes a program fall back if it may, and otherwise marks the role as overdue.
         - The retry timer tries rejected or failed parameters again.
         - The stability timer records the running parameters as good, so that the role can later fall back to them.
         """
+        if _is_due(self._steady_at, now):
+            self._steady_at, self._steady_s = None, 0.0
         if _is_due(self._ready_by, now):
             self._ready_by, self._overdue = None, True
-            if self.phase is Phase.UP and self._is_client_with_new_secrets():
-                return self._fall_back("ready_timeout", f"not healthy within {self._patience_s:g} s", now)
+            if self.phase is Phase.UP and self._falls_back_when_overdue():
+                return self._fall_back("ready_timeout", self._describe_timeout(), now)
         if _is_due(self._retry_at, now):
             self._rejected, self._retry_at = (), None
             return self._reconcile(now)
@@ -303,6 +312,9 @@ class RoleMachine:
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, "", "")
         report = self._report
         match report.health:
+            case role.Health.HEALTHY if self._steady_s:
+                detail = f"the program must stay healthy for {self._steady_s:g} s with its new parameters"
+                return self._make_ack(messages.Level.APPLIED, messages.Outcome.OK, STARTING.code, detail)
             case role.Health.HEALTHY:
                 return self._make_ack(messages.Level.READY, messages.Outcome.OK, report.code, report.detail)
             case role.Health.FAILED | role.Health.STOPPED:
@@ -310,7 +322,7 @@ class RoleMachine:
                 return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.FAILED, code, report.detail)
             case role.Health.PROGRESSING | role.Health.DEGRADED:
                 if self._overdue:
-                    detail = f"not healthy within {self._patience_s:g} s: {report.detail or report.code}"
+                    detail = self._describe_timeout()
                     return self._make_ack(messages.Level.APPLIED, messages.Outcome.FAILED, "ready_timeout", detail)
                 return self._make_ack(messages.Level.APPLIED, messages.Outcome.OK, report.code, report.detail)
 
@@ -433,6 +445,8 @@ class RoleMachine:
         self._earlier = self._earlier or self.running
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
+        if isinstance(event, events.RoleStarted):
+            self._steady_s = event.steady_s if self.running == self.desired and self._has_fallback() else 0.0
         if self.running == self.desired:
             self._rejected, self._verdict = (), None
 
@@ -481,14 +495,13 @@ class RoleMachine:
         self._set_timers(now)
         return outputs
 
-    def _is_client_with_new_secrets(self) -> bool:
-        """Return whether the role refers to another role, and has got new secrets together with other changes. Once a
-        database has a new password, the replicas that have not restarted cannot stand in for such a role.
-        """
-        is_client = (
-            self.desired is not None and self.desired.references and not fallback.is_stateful_program(self.desired)
-        )
-        return bool(is_client and self._has_fallback() and self._with_new_secrets(self.good))
+    def _falls_back_when_overdue(self) -> bool:
+        """Return whether the role is a program that may be interrupted, and has worked with earlier parameters."""
+        has_worked = self._remembered[0] is not None
+        return has_worked and self._has_fallback() and self.running is not None and fallback.may_interrupt(self.running)
+
+    def _describe_timeout(self) -> str:
+        return f"not healthy within {self._patience_s:g} s: {self._report.detail or self._report.code}"
 
     def _save_params_if_healthy(self) -> tuple[events.RoleOutput, ...]:
         """If the role is healthy, store the parameters with which it can start during a later download."""
@@ -518,7 +531,7 @@ class RoleMachine:
         them. If the role is neither healthy nor failed, its parameters become the fallback only if there is none
         yet.
         """
-        if self._report.health is role.Health.HEALTHY:
+        if self._report.health is role.Health.HEALTHY and not self._steady_s:
             return self._update_last_good()
         if self._report.health is not role.Health.FAILED and self.running not in self._unconfirmed:
             self.good = self.good or (self.running and self._with_references(self.running))
@@ -539,15 +552,16 @@ class RoleMachine:
         return (events.SaveLastGood(self.name, self.good, self._latest),)
 
     def _set_timers(self, now: float) -> None:
-        """Start or cancel the role's two timers. One limits how long the role may take to become healthy. The other
-        marks the running parameters as good, so that the role can later fall back to them.
-
-        Both timers run only while the role runs with the wanted parameters and no operation is in progress.
+        """Start or cancel the timers of `tick`, except for the retry timer. They run only while the role runs with the
+        wanted parameters and no operation is in progress.
         """
+        steady_at, self._steady_at = self._steady_at, None
         if self.phase is not Phase.UP or self.running != self.desired:
             self._ready_by, self._good_at, self._overdue = None, None, False
         elif self._report.health is role.Health.HEALTHY:
             self._ready_by, self._overdue = None, False
+            if self._steady_s:
+                self._steady_at = now + self._steady_s if steady_at is None else steady_at
             if self._good_at is None and (self.good != self.running or self._attempts):
                 self._good_at = now + GOOD_AFTER_S
         else:

@@ -1,6 +1,7 @@
 """The parameters of the readiness and health probes of a `process` role. This module is cheap to import."""
 
 import ipaddress
+import os
 import re
 from typing import Annotated, Literal
 
@@ -8,12 +9,14 @@ import msgspec
 
 from coordinator import role
 from nodeagent.roles import durations
+from tiercast.common import settings
 
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Duration = Annotated[str, msgspec.Meta(pattern=durations.PATTERN, examples=["500ms", "1s", "5m"])]
 Count = Annotated[int, msgspec.Meta(ge=1, le=1000)]
 INTERVAL_MIN_S = 0.1
+STEADY_S = 5.0  # a program often opens its port before it finds out that it cannot work
 KINDS = ("tcp", "exec", "after", "http", "notify", "done")
 
 
@@ -89,6 +92,20 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     def port(self) -> int | None:
         """The port that is probed, if any."""
         return self.http.port if self.http is not None else self.tcp
+
+
+def _is_quick() -> bool:
+    return settings.variable(os.environ, settings.QUICK_READINESS) == "1"
+
+
+def default_ready() -> Ready:
+    """Return the probe of a program without `ready`."""
+    return Ready(after="1s" if _is_quick() else "10s")
+
+
+def steady_s(probe: Ready) -> float:
+    """Return how long a changed program must stay healthy after its probe has succeeded."""
+    return 0.0 if probe.after is not None or probe.done or _is_quick() else STEADY_S
 
 
 def _ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

@@ -9,6 +9,7 @@ connections.
 
 import contextlib
 import functools
+import os
 import pathlib
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -778,9 +779,10 @@ class ServerShell:
                 resumes=wanted.resumes,
             )
         )
+        inherited = {name: os.environ[name] for name in (settings.QUICK_READINESS,) if name in os.environ}
         return effects.Command(
             argv=fork_protocol.argv("node", str(spec_path)),
-            environment={**fork_protocol.ENVIRONMENT, **orphans.marker_variables(directory)},
+            environment={**fork_protocol.ENVIRONMENT, **inherited, **orphans.marker_variables(directory)},
             directory=str(directory),
             log_path=str(self._layout.logs / f"{wanted.name}.log"),
         )

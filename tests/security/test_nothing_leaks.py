@@ -178,7 +178,11 @@ def test_nodes_get_an_environment_of_their_own(server: Server) -> None:
         if pid != server.process.pid:
             environment = files_in_use.of_process(pid, "environ")
             names = {one.partition(b"=")[0] for one in environment.split(b"\0")}
-            assert names - {b"", b"LC_CTYPE"} <= {b"PATH", b"LANG", b"TIERCAST_NODE_DIRECTORY"}
+            assert names - {b"", b"LC_CTYPE", b"TIERCAST_QUICK_READINESS"} <= {
+                b"PATH",
+                b"LANG",
+                b"TIERCAST_NODE_DIRECTORY",
+            }
 
 
 def test_no_log_holds_a_secret(server: Server) -> None:

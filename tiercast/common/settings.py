@@ -17,6 +17,8 @@ from tiercast import errors
 from tiercast.common import limits, redaction
 
 PREFIX = "TIERCAST_"
+QUICK_READINESS = "TIERCAST_QUICK_READINESS"
+"""The variable with which a server agent watches new programs only briefly, for development and tests."""
 
 
 SOCKETS = ("shell", "view", "store")

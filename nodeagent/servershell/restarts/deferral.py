@@ -414,9 +414,10 @@ class PendingRestart:
 
     def renew_expired_permit(self, now: float) -> bool:
         """Return whether the permit has expired while the server handed its data over, and if so, ask for it again.
-        This happens only once, so that slow handovers cannot delay the restart permanently.
+        This happens only once, so that slow handovers cannot delay the restart permanently, and never after the
+        deadline of an overdue revert.
         """
-        if not self.is_due or len(self._granted_at) != 1 or now < self._granted_at[0] + PERMIT_S:
+        if not self.is_due or len(self._granted_at) != 1 or not self._granted_at[0] + PERMIT_S <= now < self._due_by:
             return False
         self.state = State.AWAITING_PERMIT
         return True

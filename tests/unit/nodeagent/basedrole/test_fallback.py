@@ -84,10 +84,11 @@ def test_a_program_that_rejects_its_new_parameters_still_gets_the_new_password()
     assert node.done[-1].new == client("good", 2)
 
 
-@pytest.mark.parametrize(("password", "falls_back"), [(2, True), (1, False)])
-def test_a_client_that_never_becomes_ready_falls_back_if_its_password_has_changed_too(password, falls_back):
+@pytest.mark.parametrize("password", [1, 2])
+def test_a_client_that_never_becomes_ready_falls_back_with_the_current_password(password):
     node = node_with(client("good", 1))
     node.feed(events.Configured(view(2), (client("hanging", password),)), events.RoleRestartNeeded(ONE))
     node.feed(events.RoleStopped(ONE), events.RoleStarted(ONE))
-    outputs = node.machine.handle(events.Tick(), limits.READY_TIMEOUT_S)
-    assert any(isinstance(one, events.Stop) for one in outputs) is falls_back
+    node.now = limits.READY_TIMEOUT_S
+    assert node.feed(events.Tick()) == [events.Stop(ONE, "crash")]
+    assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, client("good", password))]
