@@ -129,7 +129,7 @@ class _System:
         self._version += 1
         content = document(*self._size, self._network, self._version, is_declared=self._is_declared)
         (self._world.root / "chain.yaml").write_text(yaml_output.dump(content), encoding="utf-8")
-        self._run("apply", "chain.yaml", "--yes")
+        self._run("apply", "chain.yaml", "--yes", "--keep", "0")
 
     def measure_change(self) -> None:
         before = {name: self.used_cpu_s(name) for name in self.cpu_s}

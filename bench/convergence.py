@@ -1,9 +1,9 @@
 """`tiercast bench convergence`: measures the time from `apply` to the last ready role, with real processes.
 
 It uses the demo's system: two sites of three servers over mutual TLS. Every revision changes a greeting on each
-server. In the runs with faults, either one server agent or all processes of one server are killed during the
-apply and restarted immediately. The reported time is the coordinator's own measurement, from the activation to
-the last ack.
+server, without turns. In the runs with faults, either one server agent or all processes of one server are killed
+during the apply and restarted immediately. The reported time is the coordinator's own measurement, from the activation
+to the last ack.
 """
 
 import json
@@ -87,7 +87,7 @@ def _apply_revision(demo: story.Story, number: int, *, disturbed: bool) -> float
         _change_greetings(addresses.document().read_text(encoding="utf-8"), f"{kind}{number}"),
         encoding="utf-8",
     )
-    words = ("apply", str(path), "--yes", "--wait", "all", "--timeout", story.WAIT)
+    words = ("apply", str(path), "--yes", "--keep", "0", "--wait", "all", "--timeout", story.WAIT)
     begun = demo.world.begin(*words)
     if disturbed:
         _disturb(demo.world, number)

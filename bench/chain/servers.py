@@ -110,7 +110,7 @@ class Chain:
         return str(path)
 
     def _apply(self, path: str, wait: str = "reachable") -> cluster.Ran:
-        ran = self._run("apply", path, "--yes", "--wait", wait, "--timeout", story.WAIT, "-o", "json")
+        ran = self._run("apply", path, "--yes", "--keep", "0", "--wait", wait, "--timeout", story.WAIT, "-o", "json")
         if (ready := json.loads(ran.out)["rollout"]["ready"]) != len(document.RUNNING):
             raise observe.UnseenError(f"only {ready} of {len(document.RUNNING)} running servers became ready")
         return ran

@@ -83,7 +83,8 @@ class Tiercast:
         self._wanted, path = wanted, self._world.root / "chain.json"
         path.write_text(document(self._count, wanted, publishes=publishes), encoding="utf-8")
         timeout = f"{branches.COMMAND_S - 60:g}s"
-        story.good(self._world.run("apply", str(path), "--yes", "--wait", wait, "--timeout", timeout, is_timed=True))
+        options = ("--yes", "--keep", "0", "--wait", wait, "--timeout", timeout)  # the peers take no turns either
+        story.good(self._world.run("apply", str(path), *options, is_timed=True))
 
     def start_readers(self) -> None:
         """Publish an owned folder, and start a Python program at each branch that follows it."""

@@ -36,7 +36,7 @@ def _declare(chain, name):
         with changes.requested(chain) as result:
             changes.plain(chain)
             chain.branches[name].more_roles["backup"] = JOB
-            result(chain.apply(wait="40s"))
+            result(chain.apply("--now", wait="40s"))
 
     def is_idle(server):
         nodes = json.loads(chain.must("describe", server, "-o", "json"))["nodes"]

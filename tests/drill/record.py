@@ -81,7 +81,7 @@ class Record:
             site.losses.append(Period("fault", now - loses_writes_s, now + 3))
 
     def lift_windows(self):
-        """Note a change without a window, which also starts every change that was waiting."""
+        """Note a change without a window, which may also start the changes that were waiting."""
         for site in self.sites.values():
             for window in site.closed_windows:
                 window.close()

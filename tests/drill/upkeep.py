@@ -24,7 +24,7 @@ def add_standby(chain, name, order):
     with changes.requested(chain) as result:
         changes.plain(chain)
         chain.branches[name].standby_order = int(order)
-        result(chain.apply(wait="40s"))
+        result(chain.apply("--now", wait="40s"))
 
 
 @step(_groups, weight=2)
@@ -33,7 +33,7 @@ def remove_standby(chain, name):
     with changes.requested(chain) as result:
         changes.plain(chain)
         chain.branches[name].standby_order = 0
-        result(chain.apply(wait="40s"))
+        result(chain.apply("--now", wait="40s"))
 
 
 @step(lambda chain: [(name, seconds) for name in chain.branches for seconds in ("5", "10", "20")])
@@ -41,7 +41,7 @@ def change_lease(chain, name, stop_timeout_s):
     with changes.requested(chain) as result:
         changes.plain(chain)
         chain.branches[name].stop_timeout_s = int(stop_timeout_s)
-        result(chain.apply(wait="30s"))
+        result(chain.apply("--now", wait="30s"))
 
 
 @step(_groups, weight=2)

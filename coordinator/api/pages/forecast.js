@@ -11,16 +11,17 @@ const ORIGINS = { option: "chosen here", document: "from the document", default:
 const WARNINGS = new Set(["last_replica", "keep", "source", "stages"]);
 const UNINTERRUPTED = new Set(["start", "reload", "upgrade"]);
 const CHOICES = {
+  plain: ["Now", "Replicas restart in turn, and the servers that the rollback does not affect keep waiting."],
   schedule: ["As scheduled", "Each site restarts in its maintenance window."],
   urgent: ["Urgent: now, only where this change applies", "Replicas restart in turn, and all other servers keep waiting."],
   everywhere: ["Ignore the schedule: now, everywhere", "The same applications' changes that wait at other sites start too."],
 };
 
-// A rollback starts everywhere unless it has an option, and it needs an explicit window to be scheduled.
+// A rollback starts now unless it has an option, and it needs an explicit window to be scheduled.
 export function startChoice(preset, changed, { isRollback = false } = {}) {
   const window = textInput({ placeholder: "22:00-05:00" });
   const windowField = h("div", { hidden: true }, field("Maintenance window", window, "The times are in each site's local time zone."));
-  const inputs = Object.keys(CHOICES).map((value) => h("input", { type: "radio", name: "start", value, checked: value === preset }));
+  const inputs = Object.keys(CHOICES).filter((value) => isRollback || value !== "plain").map((value) => h("input", { type: "radio", name: "start", value, checked: value === preset }));
   const chosen = () => inputs.find((input) => input.checked).value;
   const oninput = () => {
     windowField.hidden = !isRollback || chosen() !== "schedule";
@@ -30,7 +31,8 @@ export function startChoice(preset, changed, { isRollback = false } = {}) {
     inputs.map((input) => h("label", {}, input, ` ${CHOICES[input.value][0]} `, h("small", {}, CHOICES[input.value][1]))), isRollback && windowField);
   const values = () => {
     if (chosen() === "urgent") return { urgent: true };
-    if (!isRollback) return chosen() === "everywhere" ? { at_once: true } : {};
+    if (chosen() === "everywhere") return { at_once: true };
+    if (!isRollback) return {};
     if (chosen() === "schedule" && !window.value.trim()) throw new Error("Enter the maintenance window of the rollback.");
     return chosen() === "schedule" ? { window: window.value.trim() } : {};
   };

@@ -78,7 +78,7 @@ const planRollback = (number, options) => send("POST", `${CFG}/plan`, { source: 
 function rollback(number) {
   const preview = h("div", {});
   const offerPreview = () => show(preview, onDemand("Preview the changes", async () => planDetails(await planRollback(number, start.values()))));
-  const start = startChoice("everywhere", offerPreview, { isRollback: true });
+  const start = startChoice("plain", offerPreview, { isRollback: true });
   const element = form(`Roll back to revision ${number}`, [], async () => {
     const options = start.values();
     const fields = await agreed(await planRollback(number, options), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, word: String(number) });

@@ -239,6 +239,18 @@ def _was_superseded_while_waiting(rollout: state_records.Rollout | None) -> bool
     return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled
 
 
+def track_of_stopped_release(ctx: context.RequestContext) -> str | None:
+    """Return the track of the last change if that is a staged release which has stopped after a failure, and otherwise
+    None. A rollback then withdraws the release, and keeps the active revision.
+    """
+    state = ctx.root.state
+    staged = {name: latest.staged for name, latest in state.tracks.items() if latest.staged is not None}
+    for name, record in sorted(staged.items(), key=lambda item: item[1].first_version, reverse=True)[:1]:
+        if record.has_stopped and record.first_version > state.last_change:
+            return name
+    return None
+
+
 def default_rollback_revision(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one."""
     return next(rollback_candidates(ctx), 0)

@@ -81,7 +81,9 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     kind: str = ""
     """`restarts.URGENT` for an urgent change or a rollback, `restarts.REVERT` for an abort, and otherwise empty."""
     respects_windows: bool = False
-    """Whether servers that wait for the window of an earlier change keep waiting although this change has no window."""
+    """Whether the windows of earlier changes stay in force although this change has no window. Otherwise, the change
+    ends the wait of the servers that it affects and, if it is `forced`, of all others too.
+    """
     forced: bool = False
     """Whether the operator passed `--now` or, in a revert, whether the confirmation has expired."""
     from_document: bool = False
@@ -94,7 +96,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def has_replaced(self) -> bool:
-        """Whether the setting `replace` has let the change end the rollout of an earlier release."""
+        """Whether the change has ended the rollout of an earlier release without the option `--replace`."""
         return "replace" in self.origins
 
     @property
@@ -242,6 +244,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def is_halted(self) -> bool:
         """Whether the rollout waits for an operator, because it is paused or has stopped."""
         return self.state in {State.PAUSED, State.STOPPED}
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the release has stopped after a failure, so that its fix or a rollback may replace it."""
+        return self.state is State.STOPPED and not self.is_system_wide
 
     @property
     def current(self) -> Step | None:

@@ -181,9 +181,10 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
         await mic_world.until(lambda: state().version.revision == number + 1)
         chain.report("b002")  # a rollback never starts a release early that no server has tried
         await person.go(f"revision/{number}")
+        await page.get_by_label("now, everywhere").check()
         await page.get_by_text("Preview the changes").click()
         await expect(page.get_by_text("This also starts waiting changes at 2 other sites")).to_be_visible()
-        await page.get_by_label("Urgent").check()
+        await page.get_by_label("does not affect keep waiting").check()
         await page.get_by_role("button", name="Roll back to revision").click()
         await page.get_by_role("dialog").get_by_role("textbox").fill(str(number))
         await page.keyboard.press("Enter")

@@ -17,6 +17,8 @@ SHOP_START_S = (1.0, 4.0)
 REPORT_S = 70.0
 START_DELAYS = "start delays"
 """The key of `world.notes` that holds, by server, the least time that its shop needs to start."""
+FAILURES = "failures"
+"""The key of `world.notes` that says, by version, how a broken shop fails if it does not exit at once."""
 
 
 def install(world):
@@ -102,7 +104,11 @@ def listen(process, port):
 
 def _shop(world, process, _command):
     run = begin(world, process)
-    if run.settings["version"] in world.records.broken_versions:
+    if failure := world.notes.get(FAILURES, {}).get(run.settings["version"]):
+        if failure == "crashes":
+            KERNEL.after(0.2, listen, process, run.port, process=process)
+            KERNEL.after(3.0, KERNEL.end, process, 1, process=process)
+    elif run.settings["version"] in world.records.broken_versions:
         KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
     else:
         KERNEL.after(KERNEL.random.uniform(*SHOP_START_S), _open_shop, world, process, process=process)

@@ -197,10 +197,10 @@ def _change_coordinators(
 def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Restore the document of an earlier revision, as a new revision.
 
-    A rollback ignores the stages and the maintenance window of the document. By default, it starts now at every site,
-    together with the waiting changes of the same applications. Use --urgent to start it now, only where it applies, or
-    --window to schedule it. With --app, if the last release is still staged, the rollback withdraws only that release.
-    With --urgent, it undoes the active release instead, and the staged release continues.
+    A rollback ignores the stages and the maintenance window of the document, and starts now on the servers that it
+    affects. Use --window to schedule it. If the last release has stopped in a stage, or with --app if it is still
+    staged, the rollback withdraws only that release. With --urgent, it undoes the active release instead, and the
+    staged release continues.
 
     Failed replicas restart immediately. Healthy replicas restart in turn.
     """

@@ -54,7 +54,7 @@ def restart_kind_of(policy: Policy) -> str:
 
 def opens_all_windows(policy: Policy) -> bool:
     """Return whether a change also starts the waiting changes of the servers that it does not affect."""
-    return not (policy.window or policy.respects_windows)
+    return policy.forced and not (policy.window or policy.respects_windows)
 
 
 def restart_policy_for_prepare(

@@ -26,14 +26,11 @@ async def situation_for_change(
 ) -> policy.Situation:
     """Return the facts that do not depend on the rollout in progress or on the caller."""
     restored = change.source.revision if change.is_rollback else 0
-    affected = plan.difference.affected_servers
-    affects_service = any(map(ctx.state.expanded.by_server.get, affected))
     return policy.Situation(
         undone=undone_keep(ctx, restored) if change.is_rollback else objects.MinReadyReplicas(),
         awaited_window=windows.awaited_window(ctx) if change.rotations else "",
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
-        affects_service=affects_service,
-        only_equips_new_servers=len(change.applications) > 1 and bool(affected) and not affects_service,
+        affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
         needs_migration=bool(plan.refusals),
         restores_untried=bool(restored) and await contains_untried_release(ctx, restored),
     )

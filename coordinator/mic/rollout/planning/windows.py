@@ -298,17 +298,19 @@ def not_gradual_error(
 
 
 def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject an urgent change if one of its servers would take along its half of a waiting move."""
-    if not proposal.request.options.urgent:
+    """Reject a change without a window if one of its servers would take along its half of a waiting move."""
+    rules, is_urgent = proposal.policy, proposal.request.options.urgent
+    if not is_urgent and (rules.window or rules.respects_windows or rules.forced):
         return
     view = ctx.convergence
     changed = {location.server for change in proposal.plan.difference.roles for location in change.locations}
-    bound = [
+    waiting = [
         (view.targets[server], restart)
         for server, restart in pending.restarts_by_server(ctx).items()
-        if restart.conditions.together and restart.conditions.period and view.targets[server].name in changed
+        if restart.conditions.together and restart.conditions.period
     ]
-    if bound:
+    left = {restart.revision for entry, restart in waiting if is_urgent or entry.name not in changed}
+    if bound := [(entry, restart) for entry, restart in waiting if entry.name in changed and restart.revision in left]:
         end = last_opening(ctx, ((entry.site, one.conditions.period) for entry, one in bound), ctx.clock.wall())
         raise errors.RefusedError(
             "the change cannot pass a waiting change that all its servers must start together, including "

@@ -75,8 +75,6 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a compatibility mode asks for the behaviour of release 0.2.0."""
     affects_service: bool = True
     """Whether the change affects a server that already runs a role."""
-    only_equips_new_servers: bool = False
-    """Whether a joint change gives servers their first roles and affects no other server, as a new branch does."""
     restores_untried: bool = False
     """Whether the change is a rollback to a revision with a release that is waiting, and that no server has started."""
     is_pin_or_rotation: bool = False
@@ -359,13 +357,11 @@ def _restart_kind(given: _Inputs, *, is_gradual: bool) -> str:
 
 
 def _respects_windows(given: _Inputs) -> bool:
-    """Return whether the servers that the change does not affect keep waiting for their windows."""
+    """Return whether the change leaves the windows of earlier changes in force; see `Policy.respects_windows`."""
     if given.options.urgent or given.situation.passes_rollout or given.kind in REVERTS:
         return True
     if given.leaves_untried_waiting:
         return True
     if given.schedule_override:
         return False
-    if given.situation.only_equips_new_servers:
-        return True
     return given.kind in {Kind.ROTATION, Kind.REFRESH} or maintenance_windows.has_site_windows(given.document)

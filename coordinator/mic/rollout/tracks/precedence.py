@@ -1,5 +1,6 @@
 """Decides what a change without `--urgent` or `--replace` does to a release in progress: a pin or a rotation passes the
-release, and a newer release replaces it if the document allows that. `overtaking` separates the documents.
+release, and a newer release replaces it if it is a fix or the document allows that. `overtaking` separates the
+documents.
 """
 
 from collections.abc import Collection
@@ -16,6 +17,7 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout.rules import policy
 from coordinator.mic.rollout.tracks import composition, overtaking, pins, request, routing
 from coordinator.mic.state.rollout_record import Record
+from coordinator.propagation.protocol import messages
 
 _Prepared = document_source.Prepared
 _IN_PLACE = frozenset({diff.RoleAction.RESTART, diff.RoleAction.HOT})
@@ -196,21 +198,39 @@ async def withdrawn_rotations(ctx: context.RequestContext, change: request.Chang
 
 
 async def replaces_release(ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared) -> bool:
-    """Return whether the setting `replace` lets a change end the rollout in progress. It never ends the release of an
-    application that the change does not concern, nor a rotation, which no later document would repeat.
+    """Return whether a change ends the rollout in progress, as the fix of a failure or through the setting `replace`.
+    It never ends the release of an application that the change does not concern, nor a rotation, which no later
+    document would repeat.
     """
     record = ctx.state.latest_rollout.in_progress
-    if record is None or change.kind is not policy.Kind.APPLY or change.options.replace:
+    if record is None or change.options.replace:
+        return False
+    is_undo = change.is_rollback and record.has_stopped and not record.activated
+    if not (is_undo or (change.kind is policy.Kind.APPLY)):
         return False
     owners = set(composition.release_applications(ctx, record))
     if not owners.issubset(change.applications) or (change.application and owners != {change.application}):
         return False
     files = [(file.name, file.text) for file in requested.texts]
-    if not await anyio.to_thread.run_sync(application_sections.replaces_releases, files, owners):
+    has_setting = not is_undo and await anyio.to_thread.run_sync(application_sections.replaces_releases, files, owners)
+    if not (has_setting or record.has_stopped):
         return False
     if (release := await _load_release(ctx, record)) is None or await _rotated_secrets(ctx, release):
+        return False
+    if not (has_setting or await _alters_failed_roles(ctx, release, requested.document)):
         return False
     if requested.digest == ctx.state.content.digest:  # the release has been taken out of the file again
         return not record.activated and bool(change.application or not owners)
     is_repeated = change.repeats_rollout or (not record.activated and requested.document == release.after)
     return change.options.at_once or not is_repeated
+
+
+async def _alters_failed_roles(ctx: context.RequestContext, release: _Release, document: model.Document) -> bool:
+    """Return whether a document alters the roles with which a release has failed. Any other document would take the
+    failure to the servers that the release has spared.
+    """
+    released = {one.role for one in (await _difference(ctx, release.before, release.after)).roles}
+    altered = {one.role for one in (await _difference(ctx, release.after, document)).roles}
+    acks = filter(None, (ctx.convergence.facts[server].ack for server in ctx.convergence.targets))
+    failed = {one.role for ack in acks for one in ack.roles if one.outcome is not messages.Outcome.OK}
+    return not altered.isdisjoint(failed & released or released)

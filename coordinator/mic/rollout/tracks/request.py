@@ -65,7 +65,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     withdraws_release: bool = False
     """Whether the request is a rollback that undoes the staged rollout in progress, and keeps the active document."""
     withdraw_staged: bool = False
-    """Whether a rollback to an application's active section is meant to withdraw its staged release."""
+    """Whether a rollback to the active document or section is meant to withdraw the staged release."""
     other_applications: tuple[str, ...] = ()
     """If a whole document brings no change, its applications on which no part of the request acts."""
     spares_joint_release: bool = False

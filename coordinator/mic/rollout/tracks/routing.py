@@ -64,7 +64,7 @@ async def parts(
     may_withdraw_others: bool = False,
 ) -> list[ReleasePart]:
     """Return the releases of a change, in the order in which they start. There is at least one."""
-    if change.withdraw_staged and change.application and (part := await _part_withdrawing_release(ctx, change)):
+    if change.withdraw_staged and (part := await _part_withdrawing_release(ctx, change)):
         return [part]
     result = await _divide(ctx, caller, change, requested)
     if not may_withdraw_others and await _would_withdraw_other_sections(ctx, change, result):
@@ -149,9 +149,15 @@ def _sections_of(ctx: context.RequestContext, record: Record) -> frozenset[str]:
 
 
 async def _part_withdrawing_release(ctx: context.RequestContext, change: request.ChangeRequest) -> ReleasePart | None:
-    """Return the part for an application's rollback to its active section, if its last release is still staged."""
-    found = await section_history.staged_release_to_undo(ctx, change.application)
-    if found is None or not await section_history.has_active_section(ctx, change.application, change.source.revision):
+    """Return the part for a rollback to the active document or section, if the last release is still staged."""
+    if change.application:
+        found = await section_history.staged_release_to_undo(ctx, change.application)
+        is_active = found and await section_history.has_active_section(ctx, change.application, change.source.revision)
+    else:
+        name = rollout_history.track_of_stopped_release(ctx)
+        found = (name, staged) if name is not None and (staged := ctx.state.tracks[name].staged) else None
+        is_active = change.source.revision == ctx.state.version.revision
+    if found is None or not is_active:
         return None
     track, record = found
     return ReleasePart(

@@ -6,6 +6,7 @@ import json
 import re
 import zoneinfo
 
+from nodeagent.roles import probe_params
 from tests.simulation.chain import document, naming, registry, teams
 from tests.simulation.chain.promises import (
     addresses,
@@ -23,6 +24,7 @@ CHECK_AFTER_S = 15
 CHECKS = 2
 OPENING_S = 12.0  # until a server has noticed that the calendar has moved
 AHEAD_S = 14 * 86400  # more than a weekly window needs, and less than a freeze lasts
+WATCHED_S = probe_params.STEADY_S + 2.0  # until the next replica has begun its turn
 REST_S = 4.0  # longer than the stage time and the pause before a crashed program starts again
 
 
@@ -68,7 +70,8 @@ def _is_at_rest(records, since):
     failing = [run for run in runs if run.settings.get("version") in records.broken_versions]
     if failing and now - max(since, failing[0].started_at) > CHECK_AFTER_S:
         moments = []  # a program without good settings crashes for ever
-    if now - max([since, *moments]) < REST_S:
+    is_watched = any(run.previous and 0 <= now - run.ready_at < WATCHED_S for run in runs if run not in failing)
+    if is_watched or now - max([since, *moments]) < REST_S:
         return False
     lacks_fix = any(any(releases.missing_fixes(own, now)) for own in applications.views(records))
     if customers.is_switching(records, now) or lacks_fix or delays.is_any_release_due(records, now, KERNEL.wall):

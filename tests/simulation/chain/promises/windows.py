@@ -250,11 +250,11 @@ def _releases(records, request, stopped):
         return request.kind == "rollback" or _affects(records, request, stopped.server)
     if _is_at_once(request) or (request.kind == "abort" and _takes_along(request, stopped)):
         return True
-    if request.parts and changes.is_migration(request) and request.announces("ahead of the window"):
-        return records.excuse("P14: can start their waiting releases")
     if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
         return False
-    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not window_of(request, stopped.site)
+    if request.kind in {"abort", "prepare", "restore", "rotate"} or window_of(request, stopped.site):
+        return False
+    return request.kind != "apply" or _affects(records, request, stopped.server)
 
 
 def _hurries_pin(records, request, waiting, stopped):
@@ -425,12 +425,15 @@ def _local(records, run):
 
 
 def _wants_turns(request):
-    is_by_site = request.option("by") == "site"  # `server` is the default, and asks for nothing
-    return is_by_site or any(request.option(name) for name in ("stages", "keep", "window", "urgent"))
+    if (keep := request.option("keep")) is not None:
+        return int(keep) > 0
+    return (
+        "--now" not in request.words or request.option("by") == "site" or any(map(request.option, ("stages", "window")))
+    )
 
 
 def _must_keep(records, role, setting, old, new):
-    """Return whether the change has asked for turns, and no later request has asked for a restart at once."""
+    """Return whether the change takes turns, and no later request has asked for a restart at once."""
     asking = changes.asking(records, role, setting, old, new)
     undos = [
         one.number for one in records.accepted() if asking and one.number >= asking[0].number and changes.can_undo(one)

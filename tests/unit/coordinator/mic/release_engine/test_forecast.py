@@ -101,13 +101,14 @@ async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chai
     assert "the rollout of revision 3 keeps its own automatic revert" in text
 
 
-async def test_a_plain_rollback_of_a_hotfix_counts_the_other_sites(waiting):
+async def test_the_rollback_of_a_hotfix_starts_the_release_of_other_sites_only_with_now(waiting):
     await waiting.change(hotfix(), 20, urgent=True)
-    assert (await plan(waiting, 3, rollback=True))["forecast"]["early"] == {
+    assert (await plan(waiting, 3, rollback=True, at_once=True))["forecast"]["early"] == {
         "sites": 2,
         "servers": 4,
         "instead": "--urgent",
     }
+    assert (await plan(waiting, 3, rollback=True))["forecast"]["early"] is None
     assert (await plan(waiting, 3, rollback=True, urgent=True))["forecast"]["early"] is None
 
 
@@ -131,15 +132,14 @@ async def test_an_edit_of_the_window_alone_names_the_new_window(waiting):
     assert "22:00 Europe" not in planned["text"]
 
 
-async def test_stages_say_when_they_end_the_wait_of_other_sites(chain):
+async def test_stages_leave_the_other_sites_waiting(chain):
     await chain.change(document("v2"), 10, **NIGHT)
     planned = await plan(chain, hotfix(rollout=None), stages=("server:a2", "rest"))
     assert [row for row in rows(planned) if row[0] != "waiting"] == [
         ("change", "server:a2", None, "a2"),
         ("change", "rest", None, "a1"),
-        ("early", "rest", None, "b1 b2 d1 d2"),
     ]
-    assert planned["forecast"]["early"]["instead"] == "--window 22:00-05:00"
+    assert planned["forecast"]["early"] is None
 
 
 async def test_servers_after_the_last_listed_stage_wait_for_an_operator(chain):

@@ -75,7 +75,7 @@ async def test_status_plan_and_bundle_say_what_an_offline_branch_owes(chain):
     when = "between 22:00 and 05:00 (Europe/Berlin), one replica at a time"
     assert await owed(chain) == {"b": f"had not received revision 3 when last seen; once it arrives, it starts {when}"}
     assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1]["owes"] == f"will start revision 3 {when}"
-    rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True)
+    rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True, at_once=True)
     early = [one for one in rehearsal["forecast"]["restarts"] if one["cause"] == "early"]
     assert [(one["sites"], one["offline"]) for one in early] == [(["d"], False), (["b"], True)]
 

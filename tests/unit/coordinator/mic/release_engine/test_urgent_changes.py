@@ -85,10 +85,11 @@ async def test_a_revert_goes_in_turn_while_a_server_owes_a_change_with_a_window(
     assert policy_inputs.undone_keep(ctx, ctx.state.version.revision).replicas == 1
 
 
-async def test_an_urgent_rollback_leaves_the_other_windows_in_force(chain):
+@pytest.mark.parametrize("urgent", [False, True])
+async def test_a_hotfix_and_its_rollback_leave_the_other_windows_in_force(chain, urgent):
     await chain.change(document("v2"), 10, window=NIGHT)
-    await chain.change(document("v2", change=with_shops(b=BROKEN)), 10, urgent=True)
-    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(to=3, urgent=True)))[0] == ""
+    await chain.change(document("v2", change=with_shops(b=BROKEN)), 10, urgent=urgent)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(to=3, urgent=urgent)))[0] == ""
     await chain.run(20)
     assert chain.versions() == "v1 v1 v2 v2 v1 v1"
 
@@ -120,3 +121,19 @@ async def test_only_a_server_that_goes_offline_while_its_restart_is_due_interrup
     await chain.set_line("b", is_up=True)
     await chain.run(10)
     assert await interrupted(chain) == []
+
+
+async def test_a_plain_change_does_not_start_one_half_of_a_move_that_a_site_owes(chain):
+    def move(plain):
+        plain["structure"]["b"]["b2"].remove("shopb2")
+        plain["structure"]["b"]["b1"].append("shopb2")
+
+    def move_and_fix(plain):
+        move(plain)
+        plain["roles"]["shopb1"]["params"] = {"command": ["/bin/shop", "fix"]}
+
+    await chain.set_line("b", is_up=False)
+    await chain.change(document(change=move), 10, window=NIGHT)
+    code, problem = await chain.apply(document(change=move_and_fix))
+    assert (code, "rollout resume --now" in problem["hint"]) == ("refused", True)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback()))[0] == ""
