@@ -11,6 +11,7 @@ templates:
   etcd:
     type: process
     params:
+      user: nobody
       command:
         - etcd
         - --name={server}

@@ -54,6 +54,7 @@ templates:
   rsyslog:
     type: process
     params:
+      user: root   # only root can read the logs of all roles
       command: [rsyslogd, -n, -i, NONE, -f, "{files}/rsyslog.conf"]
       check: [rsyslogd, -N1, -f, "{files}/rsyslog.conf"]
       ready: {notify: true}

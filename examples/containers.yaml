@@ -50,6 +50,7 @@ templates:
   container:
     type: process
     params:
+      user: root                            # for Podman; the image decides the container's user
       stop: {timeout: 30s, scope: main}     # Podman passes the signal to the container's first process
       post_stop: [podman, rm, --force, --ignore, --time=0, "tiercast-{role}"]
       files:

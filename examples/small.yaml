@@ -24,6 +24,7 @@ roles:
   web1:
     type: process                  # any program
     params:
+      user: nobody                 # omit this line if the server agent does not run as root
       command: [python3, -m, http.server, "8080", --bind, "{address}", --directory, "{files}"]
       files:
         index.html: |

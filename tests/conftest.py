@@ -169,6 +169,7 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("random")
+    os.environ["TIERCAST_DEFAULT_USER"] = "root"  # so that the tests' documents work for root and for other users
     own_mounts.enter()
     if is_worker(config) and OWN_NETWORKS:
         own_network.enter()

@@ -76,6 +76,7 @@ class World:
             "LANG": "C.UTF-8",
             "HOME": str(self.root),
             contexts.VARIABLE: str(self.context_file),
+            "TIERCAST_DEFAULT_USER": "root",  # the programs run as the user of the demo, whoever that is
         }
         (self.root / "logs").mkdir()
 

@@ -26,7 +26,7 @@ from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.servershell.upgrades import installation
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import child_setup, fork_client, launcher
+from nodeagent.supervision import child_setup, default_user, fork_client, launcher
 from tiercast import errors
 from tiercast.common import clock, redaction, settings, wording
 
@@ -204,6 +204,7 @@ def run(
         copying = worker_logs.copying(layout.logs, sys.stderr) if is_copied else contextlib.nullcontext()
         with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout), copying:
             node_folder.remove_program_links(layout.nodes)
+            default_user.publish(layout)
             return _run_retrying_on_shortage(
                 layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS, listens=listens
             )
@@ -265,6 +266,7 @@ async def _serve(
 ) -> None:
     cache = shell.open_cache(layout)
     agent = shell.ServerShell(place, cache)
+    agent.machine.requires_user = default_user.is_missing()
 
     def ready() -> None:
         membership = agent.machine.admission

@@ -144,8 +144,9 @@ class ProcessRole:
                 not self._is_running()
                 or not process_params.can_reload(old, new)
                 or self._standby_command_changed(old, new)
+                or not wanted.has_same_user_as(current)
             ):
-                return role.RestartNeeded(", ".join(process_params.changed_names(old, new)))
+                return role.RestartNeeded(", ".join(process_params.changed_names(old, new)) or "user")
             if old.files != new.files or wanted.files.changed_names(wanted.file_specs()):
                 with anyio.CancelScope(shield=True):  # a reload must be completed or reverted
                     await self._reload(wanted, current)

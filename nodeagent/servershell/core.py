@@ -116,6 +116,8 @@ class Shell:
         """The state of this server's version, which the caller keeps up to date. It is None after a pip
         installation.
         """
+        self.requires_user: bool | None = None
+        """Whether programs must name their user on this server. The caller sets the value."""
         self.retries = 0
         """How often an operator has asked this agent to retry what has failed."""
         self.observers = 0
@@ -603,6 +605,7 @@ class Shell:
             progress=self.upgrade,
             desired_version="" if self.upgrade is None else self.upgrade.desired_version(self.expanded),
             full_disk=self._full_disk,
+            requires_user=self.requires_user,
         )
         return server_ack.build(self.revisions, self.nodes, server)
 

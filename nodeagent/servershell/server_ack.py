@@ -35,6 +35,7 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     progress: upgrade.Progress | None
     desired_version: str
     full_disk: str = ""
+    requires_user: bool | None = None
 
 
 def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts) -> messages.AckState:
@@ -50,6 +51,7 @@ def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: Server
         workers=acks.old_workers(nodes),
         platform="" if server.progress is None else server.progress.platform,
         full_disk=server.full_disk,
+        requires_user=server.requires_user,
     ).for_sending(messages.NO_EPOCH)
     if not verdicts:
         return default

@@ -146,7 +146,7 @@ class Chain:
         self._agents, self._help, self._releases = {}, {}, 0
         self._environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(root), "LC_ALL": "C.UTF-8", "COLUMNS": "200",
-            "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"),
+            "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"), "TIERCAST_DEFAULT_USER": "root",
         }  # fmt: skip
 
     # --- the command line -----------------------------------------------------------------------------------------

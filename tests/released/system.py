@@ -161,6 +161,7 @@ class System:
             "PATH": os.environ.get("PATH", os.defpath),
             "LANG": "C.UTF-8",
             "HOME": str(self.root),
+            "TIERCAST_DEFAULT_USER": "root",
             "TIERCAST_CONTEXT_FILE": str(self.root / "contexts.yaml"),
         }
         self._commands: dict[str, Commands] = {}

@@ -155,7 +155,7 @@ def _document():
     for server in SHOPS:
         site = sites.setdefault(SERVERS[server][0], {"network": "private", "servers": {}})
         site["servers"][server] = {"address": network.address(*SERVERS[server]), "roles": ["shop"]}
-    shop = {"command": [release_builds.PYTHON, "-m", "http.server", "8000"], "ready": {"tcp": 8000}}
+    shop = {"user": "root", "command": [release_builds.PYTHON, "-m", "http.server", "8000"], "ready": {"tcp": 8000}}
     return json.dumps({"schema": "tiercast/2", "sites": sites, "roles": {"shop": {"type": "process", "params": shop}}})
 
 

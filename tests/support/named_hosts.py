@@ -40,6 +40,7 @@ class Machine:
         self.volume, self.log = network.folder / name, network.folder / f"{name}.log"
         self.environment = {
             "PATH": f"{pathlib.Path(installation.command()).parent}:{os.environ['PATH']}",
+            "TIERCAST_DEFAULT_USER": "root",
             "TIERCAST_DIR": str(self.volume),
             "TIERCAST_CONTEXT_FILE": str(network.folder / "contexts.yaml"),
             "HOME": str(network.folder / f"user-{name}"),

@@ -23,7 +23,15 @@ from coordinator.config.changes import rendering, site_renames
 from coordinator.config.compiler import running
 from coordinator.config.reading import format_checks
 from coordinator.host import compatibility
-from coordinator.mic.config import active_grants, compiling, kept_source, recompiled, renames, running_system
+from coordinator.mic.config import (
+    active_grants,
+    compiling,
+    kept_source,
+    program_users,
+    recompiled,
+    renames,
+    running_system,
+)
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
@@ -174,10 +182,9 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
     else:
         ready = await anyio.to_thread.run_sync(compare, ctx, ready)
     if not source.revision:
-        judged = await judge(ctx, reported, ready.document)
-        ready = msgspec.structs.replace(
-            ready, warnings=to_api_faults(judged, {one.name: one.text for one in ready.texts})
-        )
+        texts = {one.name: one.text for one in ready.texts}
+        judged = await judge(ctx, (*reported, *await missing_users(ctx, ready.document, texts)), ready.document)
+        ready = msgspec.structs.replace(ready, warnings=to_api_faults(judged, texts))
     ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.is_mode_0_1:
         return ready
@@ -190,6 +197,14 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         raise InvalidError(message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(warnings)))
+
+
+async def missing_users(
+    ctx: context.RequestContext, document: model.Document, texts: Mapping[str, str]
+) -> Sequence[findings.Finding]:
+    """Return the findings about programs that would run as root without saying so."""
+    servers = program_users.servers_requiring_user(ctx, document)
+    return await anyio.to_thread.run_sync(program_users.check, document, servers, (*texts.items(),)) if servers else ()
 
 
 async def judge(

@@ -54,6 +54,8 @@ async def upload(ctx: context.RequestContext, caller: context.Caller, arguments:
 async def _judged_faults(ctx: context.RequestContext, read: reading.Reading) -> tuple[base.Fault, ...]:
     """Return the errors and warnings that an apply of the document would report now."""
     reported = read.findings
+    if read.valid and read.document is not None:
+        reported += (*await document_source.missing_users(ctx, read.document, read.texts),)
     if read.valid and any(isinstance(one, findings.ErrorIfChanged) for one in reported):
         files = tuple(base.File(name, text) for name, text in read.texts.items())
         return (await document_source.prepare_document(ctx, base.Source(files=files))).warnings

@@ -1,5 +1,4 @@
-"""Writes the version of each secret into a document before the document is planned. This is called pinning. The
-module also warns about programs that can read secrets.
+"""Writes the version of each secret into a document before the document is planned. This is called pinning.
 
 Every apply, rollback and plan passes through the function `pin_secrets`. That function ignores any versions that the
 document already specifies. A secret that is in use keeps its version unless the request rotates the secret. An old
@@ -11,10 +10,7 @@ from collections.abc import Iterator, Mapping
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import core_params, expansion, model, secret_references
-from coordinator.config.changes import transition
-from coordinator.config.compiler import parameters
+from coordinator.config import expansion, model, secret_references
 from coordinator.mic.config import document_source, kept_source, renames
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions, versions
@@ -22,7 +18,7 @@ from coordinator.mic.state import secret_index
 from tiercast.api import base, findings
 from tiercast.common import limits, wording
 
-RULE, ROOT_RULE = "secrets", "root"
+RULE = "secrets"
 
 
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
@@ -222,46 +218,3 @@ def _finding(
     )
     path = ("roles", uses[0][1].name, "params", secret_references.PARAMETER)
     return findings.Finding(rule=RULE, severity="error", path=path, message=message, hint=hint)
-
-
-def root_access_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.RuleWarning, ...]:
-    """Warn if the change gives a program that may run as root new access to private keys or to the secrets of other
-    roles.
-    """
-    if not any(map(_may_be_root, document.templates.values())) and not any(map(_may_be_root, document.roles.values())):
-        return ()
-    exposed = sorted(set(_root_readable_secrets(expansion.expand(document))) - set(_root_readable_secrets(before)))
-    warnings = []
-    for subject in dict.fromkeys(subject for subject, _name in exposed):
-        programs = wording.listing(name for other, name in exposed if other == subject)
-        message = f"a program that runs as root can read {subject}; set `user` for {programs}"
-        warnings.append(transition.RuleWarning(ROOT_RULE, message))
-    return tuple(warnings)
-
-
-def _may_be_root(written: model.Template | model.Role) -> bool:
-    return written.type in parameters.PROGRAM_TYPES or _is_root(written.params.get("user"))
-
-
-def _is_root(user: object) -> bool:
-    """Return whether the parameter `user` names root, by its name or by any spelling of the number 0."""
-    return user == "root" or (str(user).isdecimal() and not any(map(int, str(user))))
-
-
-def _root_readable_secrets(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
-    """Yield each program that may run as root, together with a description of the keys and secrets that it could
-    read. A program without a `user` parameter runs as the server agent's user, which may be root.
-    """
-    for roles in expanded.by_server.values():
-        enabled = [placed for placed in roles if placed.enabled]
-        has_coordinator = core_params.MIC in [placed.type for placed in enabled]
-        with_secrets = [placed.params for placed in enabled if secret_references.PARAMETER in placed.params]
-        has_secrets = any(map(secret_references.of_params, with_secrets))
-        for placed in enabled if has_coordinator or has_secrets else ():
-            user = placed.params.get("user")
-            if placed.type not in parameters.PROGRAM_TYPES or not (user is None or _is_root(user)):
-                continue
-            if has_coordinator:
-                yield "the CA key and all secrets on a coordinator's server", placed.name
-            else:
-                yield "the private key and all secrets of its server", placed.name

@@ -409,15 +409,9 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
     if _is_delayed_by_reconnects(ctx, proposal) and await returning.wait_for_reconnect(ctx):
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
-    exposures = await planning.run_in_thread_if_large(
-        planning.larger_document(ctx, document),
-        secret_pins.root_access_warnings,
-        state.expanded,
-        proposal.document.document,
-    )
     team_limits.check_proposal(ctx, proposal)
     rejections = guards.run_as_warnings(ctx, proposal)
-    warnings = (*change_plan.warnings, *rejections, *exposures)
+    warnings = (*change_plan.warnings, *rejections)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
     if routing.concurrent_rollouts(ctx, change.applications) and any(one.rule == "waits" for one in rejections):
@@ -449,7 +443,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)
         planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full, opens_windows=opens)
-        lines = (f"warning {one.rule}: {one.message}" for one in (*proposal.warnings, *rejections, *exposures))
+        lines = (f"warning {one.rule}: {one.message}" for one in (*proposal.warnings, *rejections))
         planned = msgspec.structs.replace(planned, text="\n".join((planned.text.rstrip(), *lines)))
     return msgspec.structs.replace(
         planned, text=forecast_text.append_forecast(planned.text, predicted, full=arguments.full)

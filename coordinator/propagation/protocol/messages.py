@@ -247,6 +247,8 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The mount point of a disk that rejects the server's writes. It is not a `code`, because a role's code would hide
     it, and because it must not affect a rollout.
     """
+    requires_user: bool | None = None
+    """Whether the agent runs as root without a default user, so that programs must name theirs. None means unknown."""
 
     def for_sending(self, epoch: names.Epoch) -> "AckState":
         """Return the ack with this epoch, and with the Tiercast version and the protocol of this process."""

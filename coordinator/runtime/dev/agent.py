@@ -33,6 +33,7 @@ class Agent:
         argv = (sys.executable, "-P", "-m", "nodeagent.main.dev_agent", str(place.server.root))
         level = f"{settings.PREFIX}LOG_LEVEL"
         environment = {"LANG": "C.UTF-8", "PATH": os.environ.get("PATH", os.defpath), level: os.environ.get(level, "")}
+        environment[f"{settings.PREFIX}DEFAULT_USER"] = "root"  # programs run as the developer, whoever that is
         with place.agent_log.open("wb") as log:
             self._process = supervisor.start_service(argv, environment, log)
 

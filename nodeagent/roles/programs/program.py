@@ -21,7 +21,7 @@ from coordinator.host import compatibility, safe_files
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
-from nodeagent.supervision import accounts, control_group, limit_note, orphans, port_holders
+from nodeagent.supervision import accounts, control_group, default_user, limit_note, orphans, port_holders
 from tiercast.common import settings
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
@@ -71,7 +71,12 @@ class Program:
         """Return the user and groups that the program runs as. Raises `RoleRefusedError` if they do not exist or
         the worker process may not switch to them.
         """
-        return accounts.find(self.params.user, self.params.group)
+        return accounts.find(self.params.user or default_user.read(self.context.server_directory), self.params.group)
+
+    def has_same_user_as(self, other: "Program") -> bool:
+        """Return whether two programs run as the same user, whether or not they name it."""
+        users = {os.geteuid() if one.account.user == -1 else one.account.user for one in (self, other)}
+        return len(users) == 1 and self.directory == other.directory
 
     @functools.cached_property
     def open_files(self) -> int:

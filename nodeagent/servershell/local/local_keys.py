@@ -16,6 +16,7 @@ from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
 from coordinator.propagation.keys import hash_tree, messages, snapshot
 from nodeagent.servershell import core
+from nodeagent.supervision import default_user
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import key_names, limits, settings, wording
@@ -245,8 +246,8 @@ def _events(changes: Iterable[snapshot.Change], allowed: tuple[bytes, ...], revi
 
 
 def runs_as(placed: expansion.PlacedRole) -> int | None:
-    """Return the ID of the user in a role's parameter `user`, or None if the role names no existing user."""
-    user = placed.params.get("user")
+    """Return the ID of a program's user, or None if that is the agent's user or does not exist."""
+    user = placed.params.get("user") or default_user.of_agent()
     with contextlib.suppress(KeyError):
         if isinstance(user, str):
             return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid

@@ -22,7 +22,7 @@ MACHINE_PYTHON = pathlib.Path("/usr/bin/python3").resolve()
 OLD = releases.PREVIOUS.version
 SLEEPER = f"""schema: tiercast/2
 sites: {{central: {{servers: {{old: {{address: {HEAD_OFFICE}, roles: [shop]}}}}}}}}
-roles: {{shop: {{type: process, params: {{command: [sleep, "987654"]}}}}}}
+roles: {{shop: {{type: process, params: {{user: nobody, command: [sleep, "987654"]}}}}}}
 """
 
 

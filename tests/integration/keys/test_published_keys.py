@@ -143,6 +143,7 @@ def line_cut(rules=CUT):
 
 def document_for(system):
     document = yaml.safe_load(EXAMPLE.read_text().replace("10.1.0.11", HEAD_OFFICE).replace("10.2.0.", NORTH))
+    del document["templates"]["etcd"]["params"]["user"]  # the test need not run as root
     branch = document["site_templates"]["branch"]
     tokens = json.loads(system.run("admin", "token", "list", "-o", "json"))["tokens"]
     branch["roles"]["relay"]["params"]["etcd_tokens"] = [

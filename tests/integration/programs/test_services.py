@@ -35,6 +35,7 @@ SHOP = (
 
 def document():
     result = yaml.safe_load(re.search(r"```yaml\n(.*?)```", PAGE, re.DOTALL)[1])
+    del result["templates"]["scheduler"]["params"]["user"]  # the test need not run as root
     shop = {
         "command": [sys.executable, "-c", SHOP, "{address}", "800{index}"],
         "ready": {"tcp": "800{index}"},

@@ -185,7 +185,7 @@ def _enter(seed, folder, story):
     pathlib.Path(folder).mkdir()
     os.chdir(folder)
     os.environ.clear()
-    os.environ.update(HOME=folder, TIERCAST_TRACE="1", TZ="UTC")
+    os.environ.update(HOME=folder, TIERCAST_DEFAULT_USER="root", TIERCAST_TRACE="1", TZ="UTC")
     time.tzset()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     memory_directory.BASES = (folder,)

@@ -222,7 +222,7 @@ async def test_old_versions_are_deleted():
 
 
 @pytest.mark.usefixtures("example_features")
-async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
+async def test_the_plan_names_old_servers():
     async with secret_world.running() as system:
         await system.put(b"one")
         content = system.at.ctx.state.content
@@ -238,24 +238,12 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
         planned = (await plan(system, secret_world.document()))[1]
         assert planned["verdict"] == "refused"
         assert any("n2" in refusal["message"] for refusal in planned["plan"]["refusals"])
-        (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "root")
-        assert warning["message"].endswith("web1, web2")
         system.tree.leave(system.ids["n2"])
         planned = (await plan(system, secret_world.document()))[1]
         (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "D13")
         assert (planned["verdict"], "n2 (0.12.0, offline)" in warning["message"]) == ("direct", True)
         system.tree.say(system.ids["n1"], old)  # it runs the site's relay
         assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
-
-
-@pytest.mark.parametrize(("user", "is_root"), [("root", True), ("0", True), ("000", True), ("10", False)])
-async def test_the_warning_about_root_covers_every_spelling_of_the_user(user, is_root):
-    document = secret_world.document()
-    document.templates["client"].params["user"] = user
-    async with secret_world.running() as system:
-        await system.put(b"one")
-        warnings = (await plan(system, document))[1]["plan"]["warnings"]
-    assert any(warning["rule"] == "root" and "web" in warning["message"] for warning in warnings) == is_root
 
 
 async def test_a_token_writes_only_below_its_prefix_and_only_an_administrator_reads():
