@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from coordinator.config.changes import removal_guard
 from coordinator.mic.config import earlier_roles
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
@@ -135,21 +136,23 @@ async def test_the_earlier_file_of_a_renamed_site_gets_the_same_servers_or_is_re
 async def test_an_ambiguous_change_of_roles_is_rejected_with_the_line_for_each_reading(operator, revisions, lines):
     *earlier, last = [dict.fromkeys(names, ("n1", DATABASE)) for names in revisions]
     for roles in earlier:
-        await operator.apply(roles=roles)
+        await operator.apply(roles=roles, allow_removals=removal_guard.UNGUARDED)
     error = await operator.rejection(roles=last)
     assert all(line in error for line in lines)
 
 
 async def test_a_returning_role_gets_the_data_that_it_had_last(operator):
     for roles in ({"a": DATABASE}, {"b": DATABASE}, {"b": database(identity="b")}, {}, {"b": DATABASE}):
-        await operator.apply(roles={name: ("n1", one) for name, one in roles.items()})
+        await operator.apply(
+            roles={name: ("n1", one) for name, one in roles.items()}, allow_removals=removal_guard.UNGUARDED
+        )
     assert operator.identity("b") == "b"
 
 
 async def test_a_standby_that_was_removed_before_the_database_does_not_return_alone(operator):
     first, second = {"db1": ("n1", INSTANCE)}, {"db2": ("n2", INSTANCE)}
     for roles in (first | second, first, {}):
-        await operator.apply(roles=roles)
+        await operator.apply(roles=roles, allow_removals=removal_guard.UNGUARDED)
     assert "db1 on n1" in await operator.rejection(roles=second)
     assert "D15" not in str((await operator.apply(roles=first | second))["warnings"])
 
@@ -157,7 +160,7 @@ async def test_a_standby_that_was_removed_before_the_database_does_not_return_al
 @pytest.mark.parametrize(("name", "server", "warns"), [("db1", "n1", False), ("db2", "n2", True), ("db3", "n3", True)])
 async def test_a_group_that_returns_without_its_last_active_instance_gets_a_warning(operator, name, server, warns):
     for roles in ({"db1": ("n1", INSTANCE), "db2": ("n2", INSTANCE)}, {}):
-        await operator.apply(roles=roles)
+        await operator.apply(roles=roles, allow_removals=removal_guard.UNGUARDED)
     holder = commands.put(keys.LAST_ACTIVE + b"group:db", records.encode(records.ActiveInstance("n1", "db1")))
     await operator.system.world.store.commit(commands.Txn((), (holder,), ()))
     answer = await operator.apply(roles={name: (server, INSTANCE)})

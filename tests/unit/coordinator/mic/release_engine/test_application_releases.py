@@ -292,7 +292,7 @@ async def test_the_second_release_of_one_apply_keeps_the_first():
 async def test_a_new_branch_is_released_apart_from_an_application_but_a_closed_branch_is_not():
     teams = await teams_with()
     opened = await teams.change(source("2", "1", NEW_BRANCH))
-    closed = await teams.change(source("3", "1"), dry_run=True)
+    closed = await teams.change(source("3", "1"), dry_run=True, allow_removals=9)
     assert [len(one.get("parts", ())) for one in (opened, closed)] == [2, 0]
 
 

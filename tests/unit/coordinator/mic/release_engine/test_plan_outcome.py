@@ -175,7 +175,7 @@ async def test_a_count_of_zero_is_shown_as_a_count_and_not_as_a_change_of_templa
     teams = await two_teams.Teams().open(source("1", "1", copies(old)))
     text = source("1", "1", copies(new))
     planned = await plan_of(teams, text)
-    for page in (planned["text"], (await teams.change(text, 0, dry_run=True))["plan_text"]):
+    for page in (planned["text"], (await teams.change(text, 0, dry_run=True, allow_removals=99))["plan_text"]):
         assert f": count {old} -> {new}" in page
         assert "template" not in page
     assert [one["kind"] for one in planned["plan"]["difference"]["groups"]] == ["role"]
@@ -204,5 +204,5 @@ async def test_the_plan_promises_no_turns_to_a_site_that_it_closes():
                 del plain["roles"][role]
 
     chain = await branches.Chain().open()
-    response = await chain.change(branches.document(change=close), 0, keep=1, dry_run=True)
+    response = await chain.change(branches.document(change=close), 0, keep=1, dry_run=True, allow_removals=9)
     assert [group["takes_turns"] for group in response["forecast"]["restarts"]] == [False]

@@ -9,6 +9,7 @@ import pytest
 
 from coordinator import names
 from coordinator.config import model, outline
+from coordinator.config.changes import removal_guard
 from coordinator.mic import service
 from coordinator.mic.config import plan
 from coordinator.mic.request import oldest_revisions
@@ -98,7 +99,8 @@ async def test_no_more_than_the_stated_number_is_removed(world: mic_world.World)
     code, answer = await world.apply(served, without_north(), allow_removals=0)
     assert (code, answer["hint"]) == ("refused", "if the removals are intended, add --allow-removals 1")
     assert served.ctx.state.version.revision == 2
-    code, answer = await world.apply(served, without_north())
+    assert (await world.apply(served, without_north()))[0] == "refused"
+    code, answer = await world.apply(served, without_north(), allow_removals=1)
     assert code == ""
     assert "removes the site north and 1 server; to confirm, add --allow-removals 1" in answer["plan_text"]
     code, _ = await world.ask(served, base.Verb.ROLLBACK, base.Rollback(to=2, allow_removals=0))
@@ -117,7 +119,7 @@ async def refused_by(
     world: mic_world.World, served: service.Mic, tree: mic_world.Tree, document: model.Document
 ) -> str:
     """The rules that forbid it; empty where it is applied, and taken by MIC's own server."""
-    code, answer = await world.apply(served, document)
+    code, answer = await world.apply(served, document, allow_removals=removal_guard.UNGUARDED)
     if mic_world.FIRST in tree.links:
         tree.ack(mic_world.FIRST)
     return answer["detail"].partition(":")[0] if code else ""

@@ -20,8 +20,8 @@ def document(site="north", former=(), role="web1"):
     return msgspec.convert(plain, model.Document)
 
 
-async def apply(system, wanted):
-    code, answer = await system.world.apply(system.at, wanted)
+async def apply(system, wanted, **options):
+    code, answer = await system.world.apply(system.at, wanted, **options)
     assert code == "", answer
     system.obey()
     return answer
@@ -43,5 +43,5 @@ async def test_a_generated_secret_keeps_its_newest_value_through_a_rename_and_it
 async def test_a_renamed_role_that_was_removed_finds_its_data_when_it_returns():
     async with secret_world.running() as system:
         for role in ("web1", "sales", "", "sales"):
-            await apply(system, document(role=role))
+            await apply(system, document(role=role), allow_removals=0 if role else 1)
         assert system.at.ctx.state.expanded.roles["sales"].identity == "web1"
