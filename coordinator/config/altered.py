@@ -15,7 +15,7 @@ from tiercast.api import findings
 from tiercast.common import limits
 
 
-def judge(
+def resolve_severities(
     reported: Iterable[findings.Finding], new: model.Document | None, accepted: Sequence[model.Document] = ()
 ) -> tuple[findings.Finding, ...]:
     """Return the findings of the document `new` as plain errors and warnings, with the errors first. `accepted` has

@@ -210,7 +210,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         bool,
         _description(
             "If true, a change that moves the role to another server is rejected (rules D4 and D10), unless the "
-            "role has a `standby`. The plan warns when a role stops being stateful."
+            "role has a `standby`. `data_directory` implies true, unless you write false. The plan warns when a "
+            "role stops being stateful."
         ),
     ] = False
     identity: Annotated[
@@ -262,8 +263,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     user: Annotated[
         Account | None,
         _description(
-            "The user that runs the program. The default is the server agent's user. To switch to another user, "
-            "the server agent must run as root."
+            "The user that runs the program. It is required if the server agent runs as root and has no "
+            "`TIERCAST_DEFAULT_USER`. Any other agent can run programs only as its own user."
         ),
     ] = None
     group: Annotated[
@@ -517,6 +518,8 @@ def can_reload(old: role.Params, new: role.Params) -> bool:
         return False  # the mounts of a running program do not change
     if msgspec.structs.replace(old.stop, delay="0s") == msgspec.structs.replace(new.stop, delay="0s"):
         visible.discard("stop")
+    if {old.user, new.user} <= {None, "root", "0"}:
+        visible.discard("user")  # the role checks whether the server's default user is another one
     if new.reload is not None:
         visible.discard("files")
         if secret_params.differ_in_files_only(old.secrets, new.secrets, new.environment):

@@ -46,7 +46,7 @@ class WordFinding(Finding, frozen=True):
 
 
 class ErrorIfChanged(WordFinding, frozen=True):
-    """What `Findings` makes of the severity `IF_CHANGED`. It is a warning until it is judged against a change."""
+    """What `Findings` makes of the severity `IF_CHANGED`. It is a warning until it is compared with a change."""
 
     concerns: frozenset[Path] = frozenset()
     """The affected roles, as paths such as `roles.web1`, or else the part of the document that has the mistake."""

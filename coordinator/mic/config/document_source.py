@@ -183,8 +183,10 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
         ready = await anyio.to_thread.run_sync(compare, ctx, ready)
     if not source.revision:
         texts = {one.name: one.text for one in ready.texts}
-        judged = await judge(ctx, (*reported, *await missing_users(ctx, ready.document, texts)), ready.document)
-        ready = msgspec.structs.replace(ready, warnings=to_api_faults(judged, texts))
+        resolved = await resolve_severities(
+            ctx, (*reported, *await missing_users(ctx, ready.document, texts)), ready.document
+        )
+        ready = msgspec.structs.replace(ready, warnings=to_api_faults(resolved, texts))
     ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.is_mode_0_1:
         return ready
@@ -207,10 +209,10 @@ async def missing_users(
     return await anyio.to_thread.run_sync(program_users.check, document, servers, (*texts.items(),)) if servers else ()
 
 
-async def judge(
+async def resolve_severities(
     ctx: context.RequestContext, reported: Sequence[findings.Finding], document: model.Document | None
 ) -> tuple[findings.Finding, ...]:
-    """Judge the findings of a new document against the active one, and against those that are being released."""
+    """Decide which findings are errors, by comparing a new document with the active one and those being released."""
     if not any(isinstance(one, findings.ErrorIfChanged) for one in reported):
         return tuple(reported)
     state = ctx.root.state
@@ -218,7 +220,7 @@ async def judge(
     accepted = [state.document, *filter(None, [await ctx.root.document(one) for one in sorted(revisions)])]
     if (latest := state.latest_rollout).migration is not None and latest.documents is not None:
         accepted.append(latest.documents.ends(latest.migration)[1])
-    return await anyio.to_thread.run_sync(altered.judge, reported, document, accepted)
+    return await anyio.to_thread.run_sync(altered.resolve_severities, reported, document, accepted)
 
 
 def admit(ready: Prepared, source: base.Source) -> Prepared:
@@ -362,7 +364,7 @@ async def files_of(ctx: context.RequestContext, source: base.Source) -> tuple[re
 
 
 async def _load_source(ctx: context.RequestContext, source: base.Source) -> tuple[Prepared, Sequence[findings.Finding]]:
-    """Return the document of a request, and the findings that have yet to be judged against the change."""
+    """Return the document of a request, and the findings whose severity may depend on the change."""
     _check_source(source)
     if source.revision:
         return await revalidate_revision(ctx, source.revision), ()
@@ -371,7 +373,7 @@ async def _load_source(ctx: context.RequestContext, source: base.Source) -> tupl
         return ready, ()
     read = await parse_and_validate(ctx, files)
     if read.document is None or not read.valid:
-        raise _invalid(to_api_faults(await judge(ctx, read.findings, read.document), read.texts))
+        raise _invalid(to_api_faults(await resolve_severities(ctx, read.findings, read.document), read.texts))
     body = model.canonical(read.document)
     texts = tuple(records.Text(name, text) for name, text in read.texts.items())
     return Prepared(read.document, body, model.digest(body), (), texts, former=read.former), read.findings
@@ -452,7 +454,7 @@ async def revalidate_revision(ctx: context.RequestContext, revision: int) -> Pre
             hint="apply the document of that revision again",
         )
     document = await ctx.decode_document(body)
-    result = altered.judge(await validate_flat_document(ctx, document), document, (document,))
+    result = altered.resolve_severities(await validate_flat_document(ctx, document), document, (document,))
     if findings.has_errors(result):
         raise InvalidError(f"revision {revision} is no longer valid", to_api_faults(result))
     return Prepared(

@@ -33,7 +33,7 @@ async def upload(ctx: context.RequestContext, caller: context.Caller, arguments:
     """
     ctx.require_writable()
     read = await document_source.parse_and_validate(ctx, arguments.files)
-    result = await _judged_faults(ctx, read)
+    result = await _faults_of_apply(ctx, read)
     if read.document is None:
         raise document_source.InvalidError("the upload contains no document that could be saved", result)
     body = model.canonical(read.document)
@@ -51,7 +51,7 @@ async def upload(ctx: context.RequestContext, caller: context.Caller, arguments:
     return base.Uploaded(draft.id, draft.valid, draft.digest, draft.size_bytes, result)
 
 
-async def _judged_faults(ctx: context.RequestContext, read: reading.Reading) -> tuple[base.Fault, ...]:
+async def _faults_of_apply(ctx: context.RequestContext, read: reading.Reading) -> tuple[base.Fault, ...]:
     """Return the errors and warnings that an apply of the document would report now."""
     reported = read.findings
     if read.valid and read.document is not None:
@@ -59,7 +59,9 @@ async def _judged_faults(ctx: context.RequestContext, read: reading.Reading) -> 
     if read.valid and any(isinstance(one, findings.ErrorIfChanged) for one in reported):
         files = tuple(base.File(name, text) for name, text in read.texts.items())
         return (await document_source.prepare_document(ctx, base.Source(files=files))).warnings
-    return document_source.to_api_faults(await document_source.judge(ctx, reported, read.document), read.texts)
+    return document_source.to_api_faults(
+        await document_source.resolve_severities(ctx, reported, read.document), read.texts
+    )
 
 
 def _find_retried_draft(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Draft | None:
@@ -124,7 +126,7 @@ async def validate(ctx: context.RequestContext, _caller: context.Caller, request
         except document_source.InvalidError as error:
             return base.Validated(False, error.findings)
     files = await document_source.draft_files(ctx, source.draft) if source.draft else source.files
-    reported = await _judged_faults(ctx, await document_source.parse_and_validate(ctx, files))
+    reported = await _faults_of_apply(ctx, await document_source.parse_and_validate(ctx, files))
     return base.Validated(not findings.has_errors(reported), reported)
 
 

@@ -11,7 +11,7 @@ from tests.integration import two_site_cluster
 from tests.integration.command_lines import run
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.system]
-ADDRESS = "127.0.64.1"
+ADDRESS = "127.0.157.1"
 
 
 def restart_agent(world, *words):

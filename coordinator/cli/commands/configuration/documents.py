@@ -42,7 +42,7 @@ def validate(files: tuple[str, ...], form: str, application: str = "") -> int:
     if application:
         return _validate_section(console, files, application, form)
     result = reading.check(sources.read(files), console.catalogue())
-    result = msgspec.structs.replace(result, findings=altered.judge(result.findings, result.document))
+    result = msgspec.structs.replace(result, findings=altered.resolve_severities(result.findings, result.document))
     name = "" if result.valid else _only_section(result)
     if name and _is_team_of(console, name):
         return _validate_section(console, files, name, form)

@@ -49,8 +49,8 @@ def show(
     )
     new = identities.carry_over_identities(expansion.expand(old), expansion.expand(_require_valid_document(target)))
     new = equivalence.preserve_notation(old, new, target.texts.values())
-    if config_findings.has_errors(judged := altered.judge(target.findings, new, (old,))):
-        raise findings.InvalidError(judged, target.texts)
+    if config_findings.has_errors(resolved := altered.resolve_severities(target.findings, new, (old,))):
+        raise findings.InvalidError(resolved, target.texts)
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.DocumentInUse(None, old)], new, catalogue, today=today)
     migration = offline.plan_migration(old, new, catalogue, today) if change_plan.verdict == "refused" else None

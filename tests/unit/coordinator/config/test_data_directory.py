@@ -46,7 +46,11 @@ def test_a_label_must_not_select_the_server_of_a_new_program_with_data():
     result = read("", DATA, run_on={"server_labels": {"db": "n1"}})
 
     def severities(*accepted):
-        return [one.severity for one in altered.judge(result.findings, result.document, accepted) if one.rule == "S05"]
+        return [
+            one.severity
+            for one in altered.resolve_severities(result.findings, result.document, accepted)
+            if one.rule == "S05"
+        ]
 
     assert (severities(), severities(result.document)) == (["error"], ["warning"])
     assert not read("", DATA | {"stateful": False}, run_on={"server_labels": {"db": "n1"}}).findings

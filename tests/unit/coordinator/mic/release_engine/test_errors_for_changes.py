@@ -86,7 +86,7 @@ def read(content):
 def test_without_a_running_system_every_such_finding_is_an_error():
     result = read(text())
     assert result.valid
-    assert findings.has_errors(altered.judge(result.findings, result.document))
+    assert findings.has_errors(altered.resolve_severities(result.findings, result.document))
 
 
 def test_many_old_mistakes_do_not_hide_a_new_one():
@@ -95,6 +95,6 @@ def test_many_old_mistakes_do_not_hide_a_new_one():
     for number in range(limits.FINDINGS + 1):
         collector.error_if_changed("S18", ("templates", "db", number), "old")
     collector.error_if_changed("S18", ("templates", "web"), "new")
-    judged = altered.judge(collector.result(), new, (old,))
-    assert [one.message for one in judged if one.severity == "error"] == ["new"]
-    assert len(judged) == limits.FINDINGS
+    resolved = altered.resolve_severities(collector.result(), new, (old,))
+    assert [one.message for one in resolved if one.severity == "error"] == ["new"]
+    assert len(resolved) == limits.FINDINGS
