@@ -170,6 +170,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("random")
     os.environ["TIERCAST_DEFAULT_USER"] = "root"  # so that the tests' documents work for root and for other users
+    os.environ["TIERCAST_QUICK_READINESS"] = "1"
     own_mounts.enter()
     if is_worker(config) and OWN_NETWORKS:
         own_network.enter()

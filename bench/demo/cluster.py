@@ -74,6 +74,7 @@ class World:
         self._environment = {
             "PATH": os.pathsep.join((*folders, os.environ.get("PATH", os.defpath))),
             "LANG": "C.UTF-8",
+            "TIERCAST_QUICK_READINESS": "1",
             "HOME": str(self.root),
             contexts.VARIABLE: str(self.context_file),
             "TIERCAST_DEFAULT_USER": "root",  # the programs run as the user of the demo, whoever that is

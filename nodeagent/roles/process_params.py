@@ -204,7 +204,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "The signal that makes the program reload its files. If set, a change of `files` needs no restart."
         ),
     ] = None
-    ready: Annotated[Ready, _description("The probe that determines when the program is ready.")] = Ready(after="1s")
+    ready: Annotated[
+        Ready,
+        _description("The probe that determines when the program is ready. The default is `after: 10s`."),
+    ] = msgspec.field(default_factory=probe_params.default_ready)
     stop: Annotated[Stop, _description("How the program is stopped.")] = Stop()
     stateful: Annotated[
         bool,
@@ -548,9 +551,16 @@ def is_stateful(params: role.Params) -> bool:
 
 
 def ready_timeout_s(params: role.Params) -> float:
-    """Return how long the program may take to become ready."""
+    """Return how long the program may take to become ready. The limit never ends before the time of `ready.after`."""
     assert isinstance(params, ProcessParams)
-    return durations.seconds(params.start_timeout)
+    timeout_s, after_s = durations.seconds(params.start_timeout), durations.seconds(params.ready.after or "0s")
+    return timeout_s if after_s < timeout_s else after_s + timeout_s
+
+
+def steady_s(params: role.Params) -> float:
+    """Return how long the program must stay healthy with new parameters. A handover must not wait for that."""
+    assert isinstance(params, ProcessParams)
+    return 0.0 if params.standby is not None else probe_params.steady_s(params.ready)
 
 
 def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:

@@ -47,6 +47,7 @@ TYPE = role.RoleType(
     check=_check,
     keeps_data=True,
     patience_s=process_params.ready_timeout_s,
+    steady_s=process_params.steady_s,
     doubts=process_params.find_warnings,
     rehearse=_dry_run_program,
     cancellable=True,

@@ -147,6 +147,7 @@ class Chain:
         self._environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(root), "LC_ALL": "C.UTF-8", "COLUMNS": "200",
             "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"), "TIERCAST_DEFAULT_USER": "root",
+            "TIERCAST_QUICK_READINESS": "1",
         }  # fmt: skip
 
     # --- the command line -----------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ def requested(chain):
 
 
 def plain(chain):
-    """Record a change without a window and without `keep`."""
+    """Record a change with `--now`."""
     chain.record.lift_windows()
     chain.record.lift_keep(chain.branches)
 
@@ -110,7 +110,7 @@ def release_past_a_freeze(chain, name):
         plain(chain)
         _request(chain, dict.fromkeys(chain.branches, new))
         chain.record.sites[name].closed_windows.append(record.Period(new))
-        result(chain.apply("--skip-frozen", wait="20s"))
+        result(chain.apply("--now", "--skip-frozen", wait="20s"))
     time.sleep(promises.SEEN_S)
     chain.record.lift_windows()
     chain.must("thaw", "--site", name)

@@ -160,6 +160,7 @@ class System:
         self.environment = {
             "PATH": os.environ.get("PATH", os.defpath),
             "LANG": "C.UTF-8",
+            "TIERCAST_QUICK_READINESS": "1",
             "HOME": str(self.root),
             "TIERCAST_DEFAULT_USER": "root",
             "TIERCAST_CONTEXT_FILE": str(self.root / "contexts.yaml"),

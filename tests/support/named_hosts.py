@@ -41,6 +41,7 @@ class Machine:
         self.environment = {
             "PATH": f"{pathlib.Path(installation.command()).parent}:{os.environ['PATH']}",
             "TIERCAST_DEFAULT_USER": "root",
+            "TIERCAST_QUICK_READINESS": "1",
             "TIERCAST_DIR": str(self.volume),
             "TIERCAST_CONTEXT_FILE": str(network.folder / "contexts.yaml"),
             "HOME": str(network.folder / f"user-{name}"),

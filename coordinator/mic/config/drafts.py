@@ -154,7 +154,10 @@ async def history(ctx: context.RequestContext, _caller: context.Caller, request:
     revisions = [_revision(ctx, ctx.state.records[n], ended.get(n, ())) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
-    withdrawal = await section_history.revision_after_withdrawal(ctx.root, ctx.track) if ctx.track else 0
+    if ctx.track:
+        withdrawal = await section_history.revision_after_withdrawal(ctx.root, ctx.track)
+    else:
+        withdrawal = 0 if rollout_history.track_of_stopped_release(ctx) is None else ctx.state.version.revision
     view = base.HistoryView(
         tuple(revisions),
         next_cursor,

@@ -359,7 +359,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     )
     policy.check_options(change.kind, change.options)
     await returning.wait_for_first_reports(ctx)
-    if change.application:
+    if change.application or (change.is_rollback and change.source == base.Source()):
         change, document = await _document_from_history(ctx, caller, change)
     else:
         document = await _load_pinned_document(ctx, change.source)
@@ -531,6 +531,10 @@ async def _document_from_history(
             if revision and (hint := await routing.moved_template_hint(ctx, change.application, revision)):
                 error.findings = (msgspec.structs.replace(error.findings[0], hint=hint), *error.findings[1:])
             raise
+    is_passing = change.options.urgent and not change.options.replace
+    if not (change.source.revision or is_passing) and rollout_history.track_of_stopped_release(ctx) is not None:
+        active = base.Source(revision=ctx.state.version.revision)
+        change = msgspec.structs.replace(change, source=active, withdraw_staged=True)
     revision = change.source.revision or rollout_history.default_rollback_revision(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
