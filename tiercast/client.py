@@ -240,13 +240,15 @@ class Client:
         stages: Sequence[str] | str = (),
         steps: int | None = None,
         application: str | None = None,
+        allow_removals: int | None = None,
     ) -> base.Applied:
         """Apply the document in these files without asking for confirmation. Use `wait` to follow the rollout.
 
         If the change needs a migration, the migration normally starts automatically. However, if the migration
         would wait for an offline server or cannot be undone, this method raises `RefusedError`. If you pass
         `steps`, the migration always starts, and pauses after that number of steps. With `application`, only that
-        application's section is taken from the files.
+        application's section is taken from the files. `allow_removals` confirms the removal of up to that many
+        servers and roles, which is required to remove a site, a stateful role or most of the programs.
         """
         return runtimes.run(
             operations.apply(
@@ -257,6 +259,7 @@ class Client:
                 stages=stages,
                 steps=steps,
                 application=application,
+                allow_removals=allow_removals,
             )
         )
 

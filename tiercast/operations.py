@@ -147,7 +147,7 @@ def _limited_to(application: str | None) -> dict[str, str]:
     return {} if application is None else {"application": application}
 
 
-async def apply(
+async def apply(  # noqa: PLR0913 the keywords of `Client.apply`
     api: transport.Transport,
     *paths: str | os.PathLike[str],
     message: str = "",
@@ -155,6 +155,7 @@ async def apply(
     stages: Sequence[str] | str = (),
     steps: int | None = None,
     application: str | None = None,
+    allow_removals: int | None = None,
 ) -> base.Applied:
     source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
     stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
@@ -162,6 +163,8 @@ async def apply(
     request |= (own := _limited_to(application))
     if stages:
         request["stages"] = stages
+    if allow_removals is not None:
+        request["allow_removals"] = allow_removals
     if steps is not None:
         return (await api.submit(path, request | {"steps": steps})).as_(base.Applied)
     try:

@@ -221,6 +221,14 @@ def test_apply_starts_a_migration_only_if_it_is_safe_or_requested(tmp_path):
         assert client_of(api).apply(path, steps=1) == APPLIED
 
 
+def test_apply_sends_the_confirmed_number_of_removals(tmp_path):
+    (path := tmp_path / "system.yaml").write_text("{}")
+    api = Api(APPLIED, APPLIED)
+    client_of(api).apply(path)
+    client_of(api).apply(path, allow_removals=0)
+    assert [msgspec.json.decode(ask.body).get("allow_removals") for ask in api.asks] == [None, 0]
+
+
 def stages_view(state, **fields):
     return {
         "version": [1, 8], "digest": "", "base": [1, 7], "state": state, "stage": 1, "stages": [],

@@ -35,7 +35,7 @@ def add_standby(world, site, order, options):
 def remove_standby(world, server, options):
     standbys = [one.process.run.role for one in world.databases.running(world.servers[server].site) if one.follows]
     if f"db-{server}" in standbys and f"db-{server}" in world.document["roles"]:
-        world.apply(lambda wanted: document.remove_role(wanted, f"db-{server}"), options)
+        world.apply(lambda wanted: document.remove_role(wanted, f"db-{server}"), f"--allow-removals 9 {options}")
 
 
 @registry.action(
