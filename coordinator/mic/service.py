@@ -22,7 +22,7 @@ from coordinator.domains import accounts
 from coordinator.host import logs, ticks
 from coordinator.mic import dispatch
 from coordinator.mic.backup import export, losses, memberships
-from coordinator.mic.config import drafts, returning, running_system
+from coordinator.mic.config import drafts, returning
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
 from coordinator.mic.kv import history as key_history
@@ -30,6 +30,7 @@ from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.members import finish
 from coordinator.mic.migration import admin_endpoints
 from coordinator.mic.monitoring import rollout_trace
+from coordinator.mic.old_data import modes
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.problems import notifying, of_tokens
 from coordinator.mic.programs import active_roles, followers
@@ -137,6 +138,7 @@ CONTROLLERS = (
     controllers.Controller("newer sites", newer_sites.reconcile),
     controllers.Controller("interim revisions", interim_revisions.reconcile),
     controllers.Controller("outdated workers", worker_refresh.reconcile),
+    controllers.Controller("old modes", modes.reconcile),
     controllers.Controller("lost memberships", memberships.reconcile),
     controllers.Controller("losses", losses.find),
     controllers.Controller("lost artifacts", losses.fetch_artifacts),
@@ -420,9 +422,8 @@ class Mic:
         """
         arrived = self.ctx.clock.monotonic()
         caller = anonymous = context.Caller(
-            "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived, mode=call.mode
+            "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived
         )
-        running_system.REQUESTED_MODE.set(call.mode)
         mutates = False
 
         async def attempt() -> _Answer:

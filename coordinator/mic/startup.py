@@ -11,9 +11,8 @@ import msgspec
 from coordinator.config import expansion, model
 from coordinator.host import logs
 from coordinator.mic import service
-from coordinator.mic.config import compatibility_mode
 from coordinator.mic.kv import lease_upkeep
-from coordinator.mic.migration import merging
+from coordinator.mic.old_data import migrations, modes
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
 from coordinator.mic.state import (
@@ -75,10 +74,10 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
         await _record_high_water_mark(memory.mark, stored_state.content, leader)
         ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
         _check_signing_key_trusted(ctx)
-        await compatibility_mode.choose_mode(ctx)
+        await modes.end(ctx, publish=False)  # a new leader publishes when it starts to serve
         await login_attempts.load(ctx)
         await lease_upkeep.load_clock(ctx)
-        await merging.adopt_older_changes(ctx)
+        await migrations.adopt_older_changes(ctx)
         await _cache_previous_documents(ctx)
     await _renew_lease(leader)
     _LOG.info("in office", term=leader.term, version=str(stored_state.version))

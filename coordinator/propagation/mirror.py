@@ -35,51 +35,14 @@ class UnknownKindError(errors.SignatureError):
     """The signed object is of a kind that only newer versions of Tiercast know. The caller should skip the object."""
 
 
-_NINE_FIELDS = b"\x99"  # how msgpack begins an array of that length
-_ELEVEN_FIELDS = b"\x9b"
-_FIFTEEN_FIELDS = b"\x9f"
-_SIXTEEN_FIELDS = b"\xdc\x00\x10"
-
-
 class SignedTarget(msgspec.Struct, frozen=True):
     raw: bytes
     content: objects.Target
 
     @property
-    def published_mode(self) -> str | None:
-        """Return the compatibility mode of the system, or an empty string if it is in none.
-
-        A target from release 0.1.0 has no `record`, and gives None. A target from release 0.2.0 ends with that field,
-        and gives mode 0.2.
-        """
-        content = self.content
-        if not content.record:
-            return None
-        if content.compatible:
-            return "0.1"
-        return "0.2" if content.compatible_0_2 or signing.decode_envelope(self.raw).payload[:1] == _NINE_FIELDS else ""
-
-    @property
-    def recent_mode(self) -> str:
-        """Return the compatibility mode 0.5 or 0.6, or an empty string. A target from release 0.5.0 gives mode 0.5."""
-        is_from_0_5 = signing.decode_envelope(self.raw).payload[:1] == _FIFTEEN_FIELDS
-        return "0.5" if is_from_0_5 else self.content.recent_mode
-
-    @property
-    def commands_0_6(self) -> bool:
-        """Return whether the system is in the compatibility mode 0.6-commands, which a target from 0.6.0 implies."""
-        return self.content.commands_0_6 or signing.decode_envelope(self.raw).payload.startswith(_SIXTEEN_FIELDS)
-
-    @property
-    def is_before_0_7(self) -> bool:
-        """Return whether a coordinator of a release up to 0.6.0 has signed the target."""
-        start = signing.decode_envelope(self.raw).payload[:3]
-        return start[:1] <= _FIFTEEN_FIELDS or start == _SIXTEEN_FIELDS
-
-    @property
-    def is_from_0_3(self) -> bool:
-        """Return whether a coordinator of release 0.3.0 has signed the target."""
-        return signing.decode_envelope(self.raw).payload[:1] == _ELEVEN_FIELDS
+    def has_first_release_rules(self) -> bool:
+        """Whether the target has the compatibility mode 0.1. A target of release 0.1.0 itself has no `record`."""
+        return self.content.compatible or not self.content.record
 
 
 class SignedRecord(msgspec.Struct, frozen=True):

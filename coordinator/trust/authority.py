@@ -274,13 +274,7 @@ def token_certificate_hmac(authority: Authority, token: str) -> str:
 
 
 def issue_token_certificate(
-    authority: Authority,
-    token: str,
-    name: str,
-    public: bytes,
-    span: certificates.Validity,
-    *,
-    common_name: bool = False,
+    authority: Authority, token: str, name: str, public: bytes, span: certificates.Validity
 ) -> bytes:
     """Issue a client certificate (PEM) that grants the permissions of an API token. The certificate is not valid as
     a server identity.
@@ -289,9 +283,7 @@ def issue_token_certificate(
     """
     mark = token_certificate_hmac(authority, token)
     program = peers.TokenCertIdentity(token, authority.cluster, mark=mark)
-    leaf = certificates.issue_token_certificate(
-        _issuer(authority), program, name, public, span, common_name=common_name
-    )
+    leaf = certificates.issue_token_certificate(_issuer(authority), program, name, public, span)
     return b"".join((leaf, *authority.chain))
 
 

@@ -183,17 +183,14 @@ def issue_token_certificate(
     name: str,
     public: bytes,
     span: Validity,
-    *,
-    common_name: bool = False,
 ) -> bytes:
     """Issue a client certificate (PEM) that a program can present instead of an API token. `name` is the name of
-    the user who owns the token. It is the organizational unit of the subject, or with `common_name` its common name.
+    the user who owns the token. It is the organizational unit of the subject.
 
     Raises `IdentityError` if the key is not ECDSA P-256.
     """
     # `etcd grpc-proxy` rejects a client certificate that has a common name.
-    unit = x509.Name([x509.NameAttribute(oid.NameOID.ORGANIZATIONAL_UNIT_NAME, name)])
-    subject = _name(name) if common_name else unit
+    subject = x509.Name([x509.NameAttribute(oid.NameOID.ORGANIZATIONAL_UNIT_NAME, name)])
     uri = x509.UniformResourceIdentifier(f"{SCHEME}:{program.cluster}{_TOKEN}{program.token}/{program.mark}")
     extensions: _Extensions = [
         (x509.SubjectAlternativeName([uri]), False),

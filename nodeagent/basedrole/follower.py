@@ -90,16 +90,14 @@ class Follower:
     def __init__(
         self,
         identity: NodeIdentity,
-        compatible: Callable[[], bool] = lambda: False,
         reads_document: Callable[[names.RoleTypeName], bool] = lambda _type: True,
     ) -> None:
         """Create the follower. Raises `errors.SignatureError` if the `trust` object fails verification against
         its own keys.
 
-        `compatible` returns whether the server is in the compatibility mode, in which references to roles are not
-        resolved. `reads_document` returns whether a role type needs the whole document in its `View`.
+        `reads_document` returns whether a role type needs the whole document in its `View`.
         """
-        self._compatible, self._reads_document = compatible, reads_document
+        self._reads_document = reads_document
         self.identity = identity
         self._excerpt: _Excerpt | None = None
         keyring = signing.Keyring.from_trusted_bundle(identity.trust, identity.cluster)
@@ -260,7 +258,7 @@ class Follower:
         self.refers = bool(active_references.addresses(self.active)) or any(
             active_references.referenced_identities(expanded, placed) for placed in _placed_roles(*place)
         )
-        return Configure(view, desired_roles(*place, self.active, literal=self._compatible()))
+        return Configure(view, desired_roles(*place, self.active))
 
 
 def desired_roles(
@@ -268,15 +266,9 @@ def desired_roles(
     server: names.ServerName,
     node: names.NodeName,
     active: active_references.Active = active_references.NOT_KNOWN,
-    *,
-    literal: bool = False,
 ) -> tuple[events.DesiredRole, ...]:
-    """Return the roles of a worker process with their effective parameters. If `literal` is set, references to
-    other roles are not resolved.
-    """
+    """Return the roles of a worker process with their effective parameters."""
     roles = _placed_roles(expanded, server, node)
-    if literal:
-        roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
     return tuple(_desired_role(active_references.resolve(expanded, placed, active), server) for placed in roles)
 
 

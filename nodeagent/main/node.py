@@ -16,7 +16,7 @@ import anyio.abc
 from coordinator import role
 from coordinator.config import active_references
 from coordinator.hop import driver, resolver
-from coordinator.host import compatibility, disk, event_loop, logs, role_types, ticks
+from coordinator.host import disk, event_loop, logs, role_types, ticks
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import (
@@ -32,6 +32,7 @@ from nodeagent.supervision import (
     server_time,
     spec,
     state_links,
+    unreviewed_roles,
 )
 from tiercast import errors
 from tiercast.common import clock, limits, settings
@@ -69,7 +70,6 @@ class Node:
         catalogue = role_types.with_builtin_job(role_types.load_from(role_entry_points()))
         self._follower = follower.Follower(
             follower.NodeIdentity(given.cluster, given.server, given.node, given.boot, given.trust, given.socket),
-            lambda: compatibility.is_server_in_mode_0_1(given.server_directory),
             lambda kind: kind in catalogue and catalogue[kind].reads_document,
         )
         env = driver.DriverEnv(self._clock, self._random, None)
@@ -175,6 +175,7 @@ class Node:
             case follower.RestartQuery():
                 self._tasks.start_soon(self._answer_restart_query, output)
             case follower.Restart(name, link, number):
+                unreviewed_roles.release(self._layout.root, name)
                 self._host.restart(name, lambda: self._driver.act(self._follower.answer(link, number, "")))
             case _:
                 raise AssertionError(
@@ -192,6 +193,8 @@ class Node:
                 return  # they are configured with the instances that are active by now, and with no others before
         elif self._referring.is_set():
             self._referring = anyio.Event()
+        for wanted in roles:
+            unreviewed_roles.release_if_changed(self._layout.root, wanted.name, wanted.written or wanted.params)
         falls_back = self._given_up and view.version == self._spec.version
         given_up = events.CrashLoop("node_crash", self._given_up) if falls_back else None
         self._host.configure(view, roles, given_up, active_references.addresses(self._follower.active))
@@ -208,6 +211,7 @@ class Node:
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
     def _context(self, wanted: events.DesiredRole, hooks: role_runner.Hooks) -> role.Context:
+        unreviewed_roles.check(self._layout.root, wanted.name)
         state = state_links.create_directory(self._layout.state, wanted.state_name)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
         is_unchanged = wanted.state_name not in self._started and hooks.view().version == self._spec.version

@@ -21,14 +21,16 @@ from coordinator.artifacts import release
 from coordinator.host import lock, procfs
 from nodeagent.installer import install, launcher
 from nodeagent.main import install_service, leave_system, stop_server
+from nodeagent.servershell.old_data import program_data, start_check
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import memory_directory
+from nodeagent.supervision import memory_directory, unreviewed_roles
 from tiercast import errors
 from tiercast.common import settings, wording
 
 SERVER = (
     *leave_system.DELETED,
-    "compatibility",
+    start_check.MODE_FILE,
+    unreviewed_roles.FOLDER,
     "hosts",
     "keys.sock",
     "proxy",
@@ -144,8 +146,9 @@ def _delete_server(wanted: Plan, report: Callable[[str], None]) -> None:
     memory_directory.remove_all(layout.root)
     deletes_data = layout.state.name in wanted.patterns
     for path in deleted:
-        if path == layout.nodes and not deletes_data:  # programs of the compatibility mode keep data there
+        if path == layout.nodes and not deletes_data:  # a stopped server of 0.1.0 has its programs' data there
             for folder in sorted(path.iterdir()):
+                program_data.migrate(folder, layout.state)
                 node_folder.remove(folder)
             _remove_if_empty(path)
         else:

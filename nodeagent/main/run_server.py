@@ -24,8 +24,8 @@ from nodeagent.installer import launcher as installer_launcher
 from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager, worker_logs
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
+from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.upgrades import installation
-from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import child_setup, default_user, fork_client, launcher
 from tiercast import errors
 from tiercast.common import clock, redaction, settings, wording
@@ -203,7 +203,7 @@ def run(
         is_copied = os.environ.get(worker_logs.VARIABLE) == "1"
         copying = worker_logs.copying(layout.logs, sys.stderr) if is_copied else contextlib.nullcontext()
         with lock.DirectoryLock(layout.root), restart_notice.announcing_start(layout), copying:
-            node_folder.remove_program_links(layout.nodes)
+            program_data.remove_program_links(layout.nodes)
             default_user.publish(layout)
             return _run_retrying_on_shortage(
                 layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS, listens=listens

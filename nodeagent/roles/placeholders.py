@@ -1,8 +1,7 @@
 """The placeholders `{files} {state} {server} {address} {role} {site}` of a program. The module is pure.
 
 Only these six are replaced, and only in single braces: a template's `{{site}}`, a shell's `${site}` and a log
-format's `%{site}` are left unchanged. This set is frozen for `tiercast/1`. `coordinator.host.compatibility` has
-the rules of release 0.1.0.
+format's `%{site}` are left unchanged. This set is frozen for `tiercast/1`.
 """
 
 import difflib

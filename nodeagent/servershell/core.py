@@ -451,9 +451,6 @@ class Shell:
             case events.RestartOutdatedWorkers(everything):
                 self.workers.refresh.begin(self.nodes, everything=everything)
                 return []
-            case events.RestartNodes(node_names):
-                self.workers.refresh.add(node_names)
-                return []
             case _:
                 return list(self.workers.handle_event(event, now))
 

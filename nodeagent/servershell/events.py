@@ -68,12 +68,6 @@ class RestartOutdatedWorkers(msgspec.Struct, frozen=True):
     everything: bool
 
 
-class RestartNodes(msgspec.Struct, frozen=True):
-    """Restart these worker processes one after the other."""
-
-    nodes: tuple[names.NodeName, ...]
-
-
 class JobsIdle(msgspec.Struct, frozen=True):
     """The jobs of a worker process have nothing to do, so the process may exit."""
 
@@ -183,7 +177,6 @@ NodeInput = (
     | StopNodes
     | SuspendNodes
     | RestartOutdatedWorkers
-    | RestartNodes
     | ChangeAssessed
     | ReplaceNode
     | JobsIdle

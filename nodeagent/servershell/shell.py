@@ -77,11 +77,12 @@ from nodeagent.servershell.monitoring import (
     role_metrics,
     timed,
 )
+from nodeagent.servershell.old_data import program_data, start_check
 from nodeagent.servershell.requests import exec_requests, job_requests, programs, store_orders
 from nodeagent.servershell.restarts import peer_replicas, settings_turns
 from nodeagent.servershell.services import on_demand
 from nodeagent.servershell.standbys import failover, promotion
-from nodeagent.servershell.upgrades import compatibility_mode, installation
+from nodeagent.servershell.upgrades import installation
 from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import (
     active_state,
@@ -185,16 +186,17 @@ class ServerShell:
         boot = self._cache.increment_boot_counter()
         self.machine = core.Shell(self._subscriber_identity(), content, bodies, boot, place.joined, floor)
         self._restore_saved_state()
-        self._mode = compatibility_mode.CompatibilityMode(place.layout, content)
         self._timed = timed.TimedAgent(self.machine)
         self.driver = driver.Driver(self._timed, env, self._perform, self._cache)
         needs = server_needs.Tracker(place.layout.nodes, self.machine, env.clock.monotonic)
         self._releases = releases.ArtifactDownloader(place.layout, self.machine, needs, env, self.driver.feed)
         self._prepared_checks = prepared_checks.PreparedChecks()
+        self._start_check = start_check.StartCheck(place.layout.root, self.machine, self.driver.feed)
+        sources = (needs, self._releases, self._start_check)
         self._upgrader = (
             None
             if place.versions is None
-            else upgrader.Upgrader(place.versions, self.machine, (needs, self._releases), env.clock, self.driver.feed)
+            else upgrader.Upgrader(place.versions, self.machine, sources, env.clock, self.driver.feed)
         )
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.PublishedKeysReplica(place.layout, self.machine, env)
@@ -297,6 +299,9 @@ class ServerShell:
         `ready` is called when the start is complete. If the driver of the agent's connections fails, the driver's
         error is raised.
         """
+        if self._upgrader is not None and self._upgrader.return_if_obstructed():
+            self._announce_switch()
+            return
         await self.driver.listen_unix(self._layout.socket(SOCKET))
         idle = idle_jobs.IdleJobs(self._layout.root, self.machine, self._clock, self.driver.feed)
         try:
@@ -304,9 +309,7 @@ class ServerShell:
                 self._tasks = tasks
                 stale_directories = self._adopt_running_workers()
                 self.driver.start()
-                for (
-                    directory
-                ) in stale_directories:  # before anything starts: these programs may run elsewhere by this time
+                for directory in stale_directories:  # before anything starts: these programs may run elsewhere by now
                     await self._stop_leftovers(directory)
                 self.driver.feed(events.AdoptionFinished())
                 self._start_key_tasks(tasks)
@@ -326,10 +329,7 @@ class ServerShell:
                 tasks.start_soon(reaping.run)
                 tasks.start_soon(self._upgrade)
                 tasks.start_soon(idle.run)
-                tasks.start_soon(self._maintain_persistent_clock)
-                tasks.start_soon(self._heartbeats.run)
-                if self._env.forks is not None:
-                    tasks.start_soon(self._env.forks.close_when_idle)
+                self._start_upkeep_tasks(tasks)
                 ready()
                 await self._stopped.wait()
                 await self._failover.leave()
@@ -346,7 +346,6 @@ class ServerShell:
         await self._failover.votes.close()
         await self._writes.close()
         await self._heartbeats.save()
-        await anyio.to_thread.run_sync(node_folder.create_downgrade_links, self._layout.nodes, self._layout.state)
 
     async def _maintain_persistent_clock(self) -> None:
         while True:
@@ -360,6 +359,13 @@ class ServerShell:
         coordinator_wall = freshness.coordinator_time(now)
         is_current = coordinator_wall and freshness.is_live and not freshness.is_coordinator_silent(now)
         self._clock.observe(coordinator_wall, current_since=freshness.received if is_current else None)
+
+    def _start_upkeep_tasks(self, tasks: anyio.abc.TaskGroup) -> None:
+        tasks.start_soon(self._start_check.run)
+        tasks.start_soon(self._maintain_persistent_clock)
+        tasks.start_soon(self._heartbeats.run)
+        if self._env.forks is not None:
+            tasks.start_soon(self._env.forks.close_when_idle)
 
     def _start_key_tasks(self, tasks: anyio.abc.TaskGroup) -> None:
         disks = full_disk.FullDiskMonitor(
@@ -375,9 +381,12 @@ class ServerShell:
     async def _upgrade(self) -> None:
         if self._upgrader is not None:
             await self._upgrader.run()
-            self.is_switching = True
-            restart_notice.announce_start(self._layout)
+            self._announce_switch()
             self._tasks.cancel_scope.cancel()
+
+    def _announce_switch(self) -> None:
+        self.is_switching = True
+        restart_notice.announce_start(self._layout)
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         now = self._env.ground.clock.monotonic()
@@ -619,7 +628,6 @@ class ServerShell:
                 self._failover.notify()
                 self._secrets.notify()
                 self._site_revision.notify()
-                self._apply_compatibility_mode()
                 node_folder.record_role_renames(self._layout.state, self._planned_workers())
             case _:
                 self._perform_request_output(output)
@@ -687,6 +695,7 @@ class ServerShell:
 
     async def _remove_worker_folder(self, name: names.NodeName) -> None:
         async with self._worker_lock(name):
+            await anyio.to_thread.run_sync(program_data.migrate, self._directory(name), self._layout.state)
             await anyio.to_thread.run_sync(node_folder.remove, self._directory(name))
         self._saved_settings.notify(has_worker_ended=True)
 
@@ -696,31 +705,23 @@ class ServerShell:
         request = set(orphans.recorded_processes(directory))
         await orphans.signal_all(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
         await anyio.to_thread.run_sync(orphans.kill_all, directory)
-        if not self._mode.enabled:
-            await anyio.to_thread.run_sync(node_folder.migrate_legacy_data, directory, self._layout.state)
+        await anyio.to_thread.run_sync(program_data.migrate, directory, self._layout.state)
 
     def _planned_workers(self) -> list[topology.Node]:
         return [item.planned for item in self.machine.nodes.values() if item.planned is not None]
-
-    def _apply_compatibility_mode(self) -> None:
-        if restarting := self._mode.update(self.machine.content, self._planned_workers()):
-            self._tasks.start_soon(self._restart, restarting)
-
-    async def _restart(self, nodes: tuple[names.NodeName, ...]) -> None:
-        self.driver.feed(events.RestartNodes(nodes))
 
     async def _prepare_folder(self, name: names.NodeName) -> None:
         """Before a worker process starts, move the data of its roles to the directories in which the roles expect
         it. Raises `OSError` on failure.
         """
+        self._start_check.mark_unreviewed_roles()
         planned = {node.name: node for node in self._planned_workers()}
         if (node := planned.get(name)) is not None:
             roles = [placed.identity for placed in node.roles]
             on_server = {placed.identity for other in planned.values() for placed in other.roles}
-            sharing = [role for role in self._mode.roles_sharing_folder(node) if role in roles]
-            directories = (self._directory(name), self._layout.state)
+            directories = (self._layout.nodes, self._layout.state)
             node_folder.record_role_renames(self._layout.state, planned.values())
-            await anyio.to_thread.run_sync(node_folder.prepare, *directories, roles, sharing, on_server)
+            await anyio.to_thread.run_sync(program_data.prepare, *directories, roles, on_server)
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
         """Start a worker process after the earlier operations on that process have finished.

@@ -14,6 +14,7 @@ from coordinator.host import logs
 from coordinator.propagation import interim
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import releases, server_needs
+from nodeagent.servershell.old_data import start_check
 from nodeagent.servershell.upgrades import installation, upgrade
 from tiercast import errors
 from tiercast.common import redaction
@@ -32,14 +33,14 @@ class Upgrader:
         self,
         versions: installation.Installation,
         shell: core.Shell,
-        sources: tuple[server_needs.Tracker, releases.ArtifactDownloader],
+        sources: tuple[server_needs.Tracker, releases.ArtifactDownloader, start_check.StartCheck],
         clock: effects.Clock,
         feed: Callable[
             [events.UpgradeProgressChanged | events.StoredItemsChanged | events.RestartOutdatedWorkers], None
         ],
     ) -> None:
         self._versions, self._shell, self._clock, self._feed = versions, shell, clock, feed
-        self._tracker, self._artifacts = sources
+        self._tracker, self._artifacts, self._start_check = sources
         self._state = versions.read()
         self._own = self._state.current
         self._began = self._workers_ready_at = clock.monotonic()
@@ -60,6 +61,13 @@ class Upgrader:
         """
         is_on_probation = self._state.trial is not None or self._state.current != self._own
         self._shell.verifier.keeps_target = is_on_probation and interim.is_interim(self._shell.content.target)
+
+    def return_if_obstructed(self) -> bool:
+        """End the probation if the start check has found an obstacle, and return whether the agent must exit."""
+        if cause := self._start_check.obstacle():
+            _LOG.error("returning to the previous version", version=self._state.previous, reason=cause)
+            self._save(upgrade.State(self._state.previous, failure=upgrade.Failure(self._own, cause)))
+        return bool(cause)
 
     async def run(self) -> None:
         """Return when the agent must exit, so that the launcher starts another version."""
@@ -100,13 +108,20 @@ class Upgrader:
     async def _step(self) -> bool:
         """Take the next step, and return whether another one is likely to follow soon."""
         shell, now = self._shell, self._clock.monotonic()
-        if shell.workers.refresh.is_idle and upgrade.should_restart_own_workers(self._state.trial, shell.nodes):
+        if self.return_if_obstructed():
+            return False
+        unchecked = self._start_check.describe_wait()
+        if (
+            not unchecked
+            and shell.workers.refresh.is_idle
+            and upgrade.should_restart_own_workers(self._state.trial, shell.nodes)
+        ):
             self._feed(events.RestartOutdatedWorkers(everything=False))
         needed = await self._tracker.current(with_fallbacks=False)
         by_version = {} if needed is None else {release_labels.version(one): one for one in needed.releases.values()}
         self._report_available_releases(by_version)
         if self._state.trial is not None:
-            workers = upgrade.describe_unready(self._state.trial, shell.nodes)
+            workers = unchecked or upgrade.describe_unready(self._state.trial, shell.nodes)
             self._workers_ready_at = now if workers else self._workers_ready_at
             state, lacking = upgrade.evaluate_probation(
                 self._state, workers, self._current_reachability(self._workers_ready_at), now - self._began

@@ -20,6 +20,7 @@ import time
 from typing import Any
 
 from tests.released import (
+    changed_behaviour,
     check_0_1,
     check_0_2,
     check_0_3,
@@ -108,7 +109,8 @@ def check_fixture(program: str, name: str, root: pathlib.Path, more: fixture.Par
     manifest = unpack(name, root)
     with system.System(program, root) as running:
         check = fixture.Check(running, manifest)
-        for index, part in enumerate(PARTS[fixtures()[name].parent.name](name, more or _nothing)):
+        parts = changed_behaviour.parts if name in changed_behaviour.STEPS else PARTS[fixtures()[name].parent.name]
+        for index, part in enumerate(parts(name, more or _nothing)):
             with check.part(part.__name__):
                 part(check)
             if index == 0 and check.differences:

@@ -250,7 +250,7 @@ def run_application(check: fixture.Check) -> None:
 _STEPS = {
     "owned": (
         *(start_from_caches, read_at_offline_branch, check_0_4.head_office, check_0_4.history, check_0_1.keys),
-        *(check_0_7.have_no_mode, compare_folders, check_0_1.people, enforce_schemas, use_scopes, revert_folder),
+        *(compare_folders, check_0_1.people, enforce_schemas, use_scopes, revert_folder),
         *(check_0_4.restore_head_office, compare_folders, read_restored_secret),
     ),
     "large": (catch_up_from_snapshot, serve_received_snapshot),

@@ -40,7 +40,6 @@ def begin(check: fixture.Check) -> None:
         running.start(name, address)
     system.until(lambda: running.run("status").code != 8, "the API responds")
     check_0_1.log_in_within(lambda: check_0_1.log_in(running, manifest["logins"]["ada"]))
-    check.same("0.2", running.ask("status")["compatibility"], "compatibility mode")
     greets(check, manifest["greetings"])
     running.converged(check.found["version"][1] + ("trial" in manifest))
     if "rollout show" in manifest["said"]:

@@ -53,11 +53,10 @@ def offline(check: fixture.Check) -> None:
 
 
 def head_office(check: fixture.Check) -> None:
-    """The coordinator starts, is in no compatibility mode, and compiles the source as before."""
+    """The coordinator starts, and compiles the source as before."""
     running, manifest = check.system, check.manifest
     running.start("c1", manifest["servers"]["c1"])
     check_0_1.log_in_within(lambda: check_0_1.log_in(running, manifest["logins"]["ada"]))
-    check.same("", running.ask("status")["compatibility"], "compatibility mode")
     check_0_1.documents(check)
     (running.root / "source.yaml").write_text(running.do("show", "2", "--document").out, encoding="utf-8")
     check.same(manifest["compiled"], running.ask("compile", "source.yaml"), "compiled document")

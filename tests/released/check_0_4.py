@@ -62,10 +62,9 @@ def protected(check: fixture.Check) -> None:
     active_instances(check)
 
 
-def head_office(check: fixture.Check, mode: str = "") -> None:
+def head_office(check: fixture.Check) -> None:
     check.system.start("c1", check.manifest["servers"]["c1"])
     check_0_1.log_in_within(lambda: check_0_1.log_in(check.system, check.manifest["logins"]["ada"]))
-    check.same(mode, check.system.ask("status")["compatibility"], "compatibility mode")
 
 
 def history(check: fixture.Check) -> None:

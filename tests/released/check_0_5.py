@@ -80,11 +80,6 @@ def unpacked(check: fixture.Check) -> None:
     check_0_4.outside_the_window(check)
 
 
-def head_office(check: fixture.Check) -> None:
-    """The coordinator starts, and keeps the behaviour of 0.5.0."""
-    check_0_4.head_office(check, mode="0.5")
-
-
 def stored_keys(check: fixture.Check) -> None:
     """While the branch is off, the head office has the entries that nobody has taken, and the last report."""
     _wait_for_values(check, "sales/", ["second", "third"])
@@ -131,12 +126,12 @@ def policy(check: fixture.Check) -> None:
 
     check.same(check.manifest["rollout"], rollout(), "the rollout")
     check_0_4.window(check)
-    head_office(check)
+    check_0_4.head_office(check)
     system.until(lambda: rollout()["state"] == "done", "the rollout ends")
     check.system.converged(check.manifest["rollout"]["version"][1])
 
 
 def parts(_name: str, more: fixture.Part) -> tuple[fixture.Part, ...]:
     """Return the steps for the fixture, in order."""
-    stored = (unpacked, head_office, check_0_4.history, check_0_4.source, stored_keys)
+    stored = (unpacked, check_0_4.head_office, check_0_4.history, check_0_4.source, stored_keys)
     return (*stored, check_0_4.branch, identities, outbox, notifications, policy, more, check_0_1.end)

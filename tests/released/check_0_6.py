@@ -10,7 +10,7 @@
 import itertools
 from typing import Any
 
-from tests.released import check_0_1, check_0_3, check_0_4, check_0_5, fixture, system
+from tests.released import changed_behaviour, check_0_1, check_0_3, check_0_4, check_0_5, fixture, system
 
 RELEASE_FIELDS = ("version", "digest", "state", "stage_s", "keep", "window", "auto_revert")
 
@@ -66,11 +66,11 @@ def compare_releases(check: fixture.Check) -> None:
     _expect_starts(check, "n1-signs", ["sale"])
 
 
-def keep_commands(check: fixture.Check) -> None:
-    """The system is in the mode that keeps two results of 0.6.0, and the branch tells its senders so."""
-    running = check.system
-    check.same(["0.6-commands"], running.ask("status")["compatibility_modes"], "compatibility modes")
-    system.until((running.directory("n1") / "mode-0.6-commands").exists, "the branch follows the mode")
+def end_mode(check: fixture.Check) -> None:
+    """The mode that kept two results of 0.6.0 has ended with one event."""
+    check.same(
+        ["ended the compatibility mode 0.6-commands"], changed_behaviour.upgrade_events(check), "events of the upgrade"
+    )
 
 
 def revert_owed_release(check: fixture.Check) -> None:
@@ -99,5 +99,5 @@ def parts(_name: str, more: fixture.Part) -> tuple[fixture.Part, ...]:
     """Return the steps for the fixture, in order."""
     offline = (check_0_5.unpacked, start_branch, repeat_entry)
     stored = (check_0_4.head_office, check_0_4.history, check_0_4.source, check_0_3.artifacts)
-    changes = (compare_releases, keep_commands, revert_owed_release, open_window)
+    changes = (compare_releases, end_mode, revert_owed_release, open_window)
     return (*offline, *stored, *changes, more, restore_backup, check_0_1.end)

@@ -121,12 +121,8 @@ def wait_for_branch(check: fixture.Check) -> None:
     check.system.converged()
 
 
-def have_no_mode(check: fixture.Check) -> None:
-    check.same([], check.system.ask("status")["compatibility_modes"], "compatibility modes")
-
-
 def parts(_name: str, more: fixture.Part) -> tuple[fixture.Part, ...]:
     """Return the steps for the fixture, in order."""
     stored = (check_0_4.head_office, wait_for_branch, check_0_4.history, check_0_4.source, check_0_1.keys)
-    changes = (have_no_mode, repeat_requests, release_lock, roll_back_as_team, expire_key)
+    changes = (repeat_requests, release_lock, roll_back_as_team, expire_key)
     return (start_branch, *stored, *changes, more, check_0_1.end)

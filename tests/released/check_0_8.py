@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from tests.released import check_0_1, check_0_2, check_0_3, check_0_4, check_0_5, check_0_7, fixture, releases, system
+from tests.released import check_0_1, check_0_2, check_0_3, check_0_4, check_0_5, fixture, releases, system
 
 APPLICATION = releases.HERE / "application_0_8.py"
 ENTRY_POINT = releases.HERE.parents[1] / "distribution" / "entrypoint.sh"
@@ -275,7 +275,7 @@ def create_first_account(check: fixture.Check) -> None:
     check.same({"name": "eve", "role": "administrator"}, check.system.ask("whoami"), "the first account")
 
 
-_STORED = (check_0_4.history, check_0_4.source, check_0_7.have_no_mode)
+_STORED = (check_0_4.history, check_0_4.source)
 _STEPS = {
     "history": (
         *(start_with_aged_leases, compare_lasting_keys, compare_histories, *_STORED),

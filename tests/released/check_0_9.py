@@ -321,7 +321,7 @@ def run_application(check: fixture.Check) -> None:
     check.same(check.manifest["application"], seen, "what the program sees")
 
 
-_STORED = (check_0_4.history, check_0_1.keys, check_0_7.have_no_mode)
+_STORED = (check_0_4.history, check_0_1.keys)
 _STEPS = {
     "settings": (
         *(start_from_caches, read_published_keys, check_0_4.head_office, *_STORED, check_0_4.source),

@@ -14,7 +14,7 @@ from coordinator import names
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.hop import ledger, streams
-from coordinator.host import compatibility, lock
+from coordinator.host import lock
 from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
 from coordinator.mic.state import keys as state_keys
 from coordinator.propagation import mirror, operations
@@ -43,6 +43,7 @@ from nodeagent.basedrole import role_runner
 from nodeagent.main import join_server, leave_system
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
+from nodeagent.servershell.old_data import start_check
 from nodeagent.supervision import orphans, spec
 from tiercast.common import settings
 from tiercast.connection import contexts
@@ -97,7 +98,8 @@ def _files() -> dict[str, Any]:
         "ledger file": [ledger.HEAD, ledger.NEWEST, ledger.BOOT, ledger._body_name(names.Digest("digest"))],
         "ledger object": [mirror.TARGET_KEY, mirror.RECORD_KEY, mirror.TRUST_KEY, mirror.ADMISSION_PREFIX],
         "store file": [journal._name(7), snapshot.file_name(7)],
-        "server file": [compatibility.MARKER, engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX, high_water_mark.NAME],
+        "server file": [start_check.MODE_FILE, engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX,
+        high_water_mark.NAME],
         "role file": [dc.FILE, roles_ws_certificate.KEY_FILE, roles_ws_certificate.CERTIFICATE_FILE,
         role_runner.REMEMBERED],
         "node file": [spec.FILE, shell.PROCESS_FILE, orphans.RECORDS, orphans.MARK, orphans.ROLE_MARK],

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from tests.released import encodings, records, registry, releases, type_lines
+from tests.released import encodings, records, registry, releases, type_lines, upgrade_notes
 from tiercast.common import units
 
 ADDITIONS = releases.HERE / "additions"
@@ -27,11 +27,13 @@ HOW_TO_ADD = (
 )
 _LAST_FIELD = re.compile(r"(\.\w+|\[\d+\]\w+)$")
 _CODECS: dict[str, Any] = {"msgpack": msgspec.msgpack, "json": msgspec.json}
+WITH_REMOVED_FIELDS = ("answer cfg.basis", "answer cfg.status", "events of MIC")
 
 
 def released(release: releases.Release = releases.V0_1) -> dict[str, Any]:
     """Return the formats of a release."""
     found: dict[str, Any] = release.read("formats")
+    found["types"] = {name: row for name, row in found["types"].items() if name not in upgrade_notes.REMOVED_FORMATS}
     return found
 
 
@@ -56,6 +58,7 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
     for line in before:
         if (
             line not in now
+            and not (known.name in WITH_REMOVED_FIELDS and _field_name(line) in upgrade_notes.REMOVED_FIELDS)
             and not line.endswith(type_lines.STRICT)
             and not any(_wider(one, line) for one in now)
             and not _is_member_of_union(line, now)
@@ -73,6 +76,10 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             yield f"new field without a default, which older data does not have: {line}"
         elif not known.extensible and line not in added:
             yield f"new line: {line}"
+
+
+def _field_name(line: str) -> str:
+    return line.partition(": ")[0].rpartition(".")[2].removesuffix("[]")
 
 
 def _is_member_of_union(line: str, now: list[str]) -> bool:

@@ -13,7 +13,18 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from tests.released import check_0_1, documents, etcd, full_system, make_0_5, make_0_6, make_0_7, maker, system
+from tests.released import (
+    changed_behaviour,
+    check_0_1,
+    documents,
+    etcd,
+    full_system,
+    make_0_5,
+    make_0_6,
+    make_0_7,
+    maker,
+    system,
+)
 
 ADA = {"ada": ["ada", "acme", "administrator", maker.PASSWORD]}
 TRIO = {"c1": "127.0.53.1", "c2": "127.0.53.2", "c3": "127.0.53.3"}
@@ -193,6 +204,7 @@ def _kill_while_writing(made: maker.Maker) -> dict[str, int]:
 MAKERS: dict[str, Callable[[maker.Maker], None]] = {
     "first": first, "three": three, "six": six, "etcd": on_etcd, "full": full, "rich": rich, "chain": make_0_5.chain,
     "teams": make_0_6.create_teams, "grants": make_0_7.create_grants,
+    "shared": changed_behaviour.make_shared, "unsynced": changed_behaviour.make_unsynced,
 }  # fmt: skip
 
 

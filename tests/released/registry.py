@@ -98,11 +98,11 @@ from nodeagent.roles.jobs import job_role
 from nodeagent.roles.programs import data_watch, settings_feed
 from nodeagent.servershell.local import local_view, view_socket
 from nodeagent.servershell.monitoring import role_metrics
+from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.restarts import peer_replicas, settings_turns
 from nodeagent.servershell.services import service_stream
 from nodeagent.servershell.standbys import failover, promotion, votes
 from nodeagent.servershell.upgrades import upgrade
-from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import (
     active_state,
     instance_data,
@@ -477,6 +477,6 @@ NOT_STORED = {
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
-    "second decoders of what is registered": (clean._Status, node_folder._LastGood, needs.LastGoodParams),
+    "second decoders of what is registered": (clean._Status, program_data._LastGood, needs.LastGoodParams),
 }
 """Types that have a codec and are no format of this product."""

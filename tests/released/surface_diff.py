@@ -1,7 +1,10 @@
 """Which removals and changes of a program's surface break its callers. Both surfaces are as `surface` writes them."""
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
+
+from tests.released import upgrade_notes
 
 IMPLEMENTED = {"Role"}
 """Classes of the contract that callers implement: a new method is missing there."""
@@ -10,16 +13,24 @@ CONSTRUCTED = {
 }  # fmt: skip
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
 ON_PURPOSE = {
+    "tiercast compat: the command is removed",
+    "POST /api/admin/v1/cfg/compatibility is removed",
+    "environment variable TIERCAST_COMPAT is removed",
+    *(
+        f"tiercast rollout {name}: --any-kind is removed"
+        for name in ("show", "pause", "resume", "retry", "skip", "abort")
+    ),
     "coordinator.role.RoleType: the field newer is removed",
     "coordinator.role.RoleType: the order of its fields is another",
 }
 """The differences from the previous release for which CHANGELOG.md has an upgrade step."""
+_REMOVED_FIELD = re.compile(rf"(the field |\.)({'|'.join(upgrade_notes.REMOVED_FIELDS)})(\[\])? is removed$")
 Surface = Mapping[str, Any]
 
 
 def differences(old: Surface, new: Surface) -> Iterator[str]:
     """One sentence for each change that breaks a caller of `old`, unless the change is intended."""
-    return (line for line in _differences(old, new) if line not in ON_PURPOSE)
+    return (line for line in _differences(old, new) if line not in ON_PURPOSE and not _REMOVED_FIELD.search(line))
 
 
 def _differences(old: Surface, new: Surface) -> Iterator[str]:

@@ -16,7 +16,19 @@ from tests.support import installation
 
 END_S = 30.0
 EVERYDAY_SEED = 2
-IN_FIRST_TIER = {"kept", "branch", "archive", "chain", "teams", "grants", "cache", "settings", "owned", "sites"}
+IN_FIRST_TIER = {
+    "kept",
+    "branch",
+    "archive",
+    "chain",
+    "teams",
+    "grants",
+    "cache",
+    "settings",
+    "owned",
+    "sites",
+    "shared",
+}
 """One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 
 

@@ -13,8 +13,22 @@ class Correction(NamedTuple):
 
 
 CORRECTIONS: tuple[Correction, ...] = ()
+REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5")
+"""The fields that responses no longer have. None of them was stored."""
+REMOVED_FORMATS = (
+    "request cfg.compatibility",
+    "answer cfg.compatibility",
+    "body of POST /api/admin/v1/cfg/compatibility",
+)
+
+
+def without_removed_fields(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: without_removed_fields(item) for key, item in value.items() if key not in REMOVED_FIELDS}
+    return list(map(without_removed_fields, value)) if isinstance(value, list) else value
 
 
 def expected(recorded: dict[str, Any]) -> dict[str, Any]:
     """Return the results that this version must give for the recorded steps."""
+    recorded = without_removed_fields(recorded)
     return recorded | {one.step: one.result for one in CORRECTIONS if one.step in recorded}

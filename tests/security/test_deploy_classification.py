@@ -11,7 +11,7 @@ from tiercast import errors
 from tiercast.api import base, routes, stages
 
 NOT_FOR_TEAMS = {
-    "cfg": "upload diff prepare withdraw migrate confirm maintain end-maintenance freeze thaw compatibility upgrade "
+    "cfg": "upload diff prepare withdraw migrate confirm maintain end-maintenance freeze thaw upgrade "
     "upgrade-release downgrade notify-test adopt overwrite",
     "system": "state metrics",
     "kv": "put delete purge txn delivery usage grant keepalive revoke take leases drop-history stage abort",

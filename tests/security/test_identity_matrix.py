@@ -59,7 +59,6 @@ EXPECTED: dict[Verb, Who] = {
     Verb.ARTIFACT_PUT: Who(O, True, True),
     Verb.ARTIFACT_DOWNLOAD: Who(O, True, False),
     Verb.ARTIFACT_REMOVE: Who(A, True, True),
-    Verb.COMPATIBILITY: Who(A, True, True),
     Verb.NOTIFY_TEST: Who(A, True, True),
     Verb.UPGRADE: Who(A, True, True),
     Verb.UPGRADE_STATUS: Who(V, True, False),

@@ -79,7 +79,6 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/artifacts"): Permission.OPERATOR,
     ("GET", "/api/admin/v1/artifacts/content"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/artifacts/remove"): Permission.ADMINISTRATOR,
-    ("POST", "/api/admin/v1/cfg/compatibility"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/upgrade"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/cfg/upgrade"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/upgrade/release"): Permission.ADMINISTRATOR,

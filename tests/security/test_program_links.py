@@ -20,8 +20,8 @@ from nodeagent import testing
 from nodeagent.main import clean, leave_system
 from nodeagent.roles import process_params, process_type
 from nodeagent.roles.programs import executables, finished, program_files
+from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.requests import exec_file, exec_upload
-from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import (
     accounts,
     active_state,
@@ -134,7 +134,7 @@ def migrate(server):
         (node / name).write_text("of 0.1.0")
     (node / "last-good").mkdir()
     (node / "last-good" / "shop.json").write_text('{"params": {"files": {"shop.conf": ""}}}')
-    node_folder.migrate_legacy_data(node, server.layout.state)
+    program_data.migrate(node, server.layout.state)
 
 
 def download(server):
@@ -341,10 +341,8 @@ def test_a_program_cannot_supply_the_files_of_its_worker_process(server):
     node = server.layout.nodes / "shop@1"
     node.mkdir()
     server.plant(active_state.FOLDER, "link to a folder")
-    node_folder.create_downgrade_links(server.layout.nodes, server.layout.state)
-    assert not list(node.iterdir())
     (node / active_state.FOLDER).symlink_to(server.state / active_state.FOLDER)  # as 0.6.0 did
-    node_folder.remove_program_links(server.layout.nodes)
+    program_data.remove_program_links(server.layout.nodes)
     assert not list(node.iterdir())
 
 

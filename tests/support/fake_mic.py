@@ -168,7 +168,6 @@ GOOD: dict[str, Any] = {
     **fake_mic_artifacts.GOOD,
     **fake_mic_backups.GOOD,
     base.Verb.NOTIFY_TEST: problems.Tested("ops", False, "it responded with HTTP status 404"),
-    base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
     base.Verb.UPGRADE: base.Applied(ACTIVE, DIGEST, "ro-7", False, "plan: upgrade n1\n"),
     base.Verb.UPGRADE_STATUS: upgrades.UpgradeView(
         "0.4.1", "0.4.0", 0, (upgrades.ServerRelease("n1", "north", upgrades.UNMANAGED, "0.4.0"),)

@@ -33,7 +33,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     trace: str = ""
     mode: str = ""
-    """The compatibility mode that the caller asks for."""
+    """Reserved. The coordinator ignores it."""
 
 
 class Fault(config_findings.Finding, frozen=True):
@@ -501,10 +501,6 @@ class StatusView(msgspec.Struct, frozen=True):
     """The revision that is being rolled out in stages, or 0 if there is none."""
     next_revision: NextRevision | None = None
     """The progress of the revision that is being rolled out in stages."""
-    compatibility: str = ""
-    """The earlier release whose behaviour the system has kept since an upgrade. The value names the
-    compatibility mode, such as `0.2`, or the earlier one if two modes are on.
-    """
     old_workers: tuple[str, ...] = ()
     """The first servers on which a worker process is older than the server agent."""
     old_workers_count: int = 0
@@ -535,8 +531,6 @@ class StatusView(msgspec.Struct, frozen=True):
     problems: tuple[apitypes_problems.OpenProblem, ...] | None = None
     """The open problems, worst first. At most 1,000 are listed. The field is null for a coordinator before 0.5.0."""
     problems_count: int = 0
-    compatibility_modes: tuple[str, ...] = ()
-    """All compatibility modes that are on. Coordinators before 0.7.0 report only `compatibility`."""
     lacks_source: bool | msgspec.UnsetType = msgspec.UNSET
     """Present if a recovery has left the active revision without its `tiercast/2` source files."""
     isolated: bool | msgspec.UnsetType = msgspec.UNSET
@@ -703,10 +697,6 @@ class Basis(msgspec.Struct, frozen=True):
     """The flat document as JSON. During a migration, it is the migration's destination."""
     absent: tuple[str, ...] = ()
     """The servers of the document that have not joined or have been revoked."""
-    is_mode_0_3: bool = False
-    """Whether file templates follow the rules of release 0.3.0."""
-    is_mode_0_5: bool = False
-    """Whether file templates treat numbers as release 0.5.0 did."""
 
 
 class SchemaView(msgspec.Struct, frozen=True):

@@ -1,29 +1,9 @@
-"""The requests that switch the compatibility mode and that check a downgrade, and their responses."""
-
-from typing import Literal
+"""The request that checks a downgrade, and its response."""
 
 import msgspec
 
 PREVIOUS_RELEASE = "0.12.0"
 """The only release to which a system can go back."""
-
-
-class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    enabled: bool
-    """Whether the system behaves like an earlier release."""
-    dry_run: bool = False
-    release: Literal["0.1", "0.2", "0.3", "0.5", "0.6", "0.6-commands"] = "0.1"
-    """The mode to turn on."""
-
-
-class CompatibilitySet(msgspec.Struct, frozen=True):
-    enabled: bool
-    changed: bool
-    """Whether the mode has changed. The value is false if the system was already in the requested mode."""
-    roles: tuple[str, ...] = ()
-    """The roles whose behaviour depends on the mode. Their worker processes restart when the mode changes."""
-    mode: str = ""
-    """The requested mode, such as `0.2`, or an empty string for none."""
 
 
 class CheckDowngrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

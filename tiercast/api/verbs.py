@@ -27,7 +27,6 @@ class Verb(enum.StrEnum):
     END_MAINTENANCE = "cfg.end-maintenance"
     FREEZE = "cfg.freeze"
     THAW = "cfg.thaw"
-    COMPATIBILITY = "cfg.compatibility"
     UPGRADE = "cfg.upgrade"
     UPGRADE_STATUS = "cfg.upgrade-status"
     UPGRADE_RELEASE = "cfg.upgrade-release"

@@ -57,9 +57,7 @@ def _line(console: session.Session, one: views.Event) -> str:
             )
         case "rollout" | "stages":
             return f"{moment}  revision {revision} {console.coloured(clean(one.now))}{reason}"
-        case "hold":
-            return f"{moment}  {clean(one.reason)}"
-        case "failover":
+        case "hold" | "failover" | "upgrade":
             return f"{moment}  {clean(one.reason)}"
         case "settings":
             return f"{moment}  staged change of {clean(one.reason)}"

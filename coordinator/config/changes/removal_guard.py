@@ -96,7 +96,7 @@ def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
     """Raise `RefusedError` if a change removes more than is allowed. `gone` is what the change removes. `allowed`
     is the maximum number of removals, or one of the special values `UNSAID`, `NO_SITE` and `UNGUARDED`.
 
-    `waived` disables the default limits, and is set for a rollback and in compatibility mode. An explicit number
+    `waived` disables the default limits, and is set for a rollback. An explicit number
     always applies.
     """
     uses_default = allowed < 0

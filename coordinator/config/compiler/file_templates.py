@@ -216,18 +216,16 @@ class _Compiled(msgspec.Struct, frozen=True):
     variables: frozenset[str]
     """The names of all variables that the template may read, even in a branch that no role takes."""
     doubtful_comments: tuple[int, ...]
-    depends_on_mode: bool
 
 
 @functools.lru_cache(256)
-def _compile_template(text: str, *, is_mode_0_3: bool) -> _Compiled:
-    template, words = sandbox.compile_template(text, is_mode_0_3=is_mode_0_3), sandbox.referenced_names(text)
+def _compile_template(text: str) -> _Compiled:
+    template, words = sandbox.compile_template(text), sandbox.referenced_names(text)
     return _Compiled(
         template,
         frozenset(word for word in words if "." not in word),
         frozenset(word.removeprefix("vars.") for word in words),
         sandbox.suspicious_comment_lines(text),
-        sandbox.spacing_depends_on_mode(text),
     )
 
 
@@ -265,11 +263,10 @@ def _render_and_report(
     """Render a template, and report its errors and warnings. The function sets context variables and does not reset
     them.
     """
-    text, system = str(leaf.value), context.shared.system
-    rendering = template_warnings.Rendering(system.is_mode_0_3, system.mark_consulted, is_mode_0_5=system.is_mode_0_5)
+    text, rendering = str(leaf.value), template_warnings.Rendering()
     template_warnings.CURRENT.set(rendering)
     try:
-        compiled = _compile_template(text, is_mode_0_3=system.is_mode_0_3)
+        compiled = _compile_template(text)
         result = _render(context, leaf, compiled, meter)
     except template_errors.FAILURES as error:
         last = next(reversed(rendering.warnings), None)
@@ -315,8 +312,6 @@ def _render(
     has_dns_name = functools.partial(_has_dns_name, context)
     late_values.FILE.set(late_values.RenderedFileInfo(place_names, has_placeholders, sample, has_dns_name=has_dns_name))
     sandbox.METER.set(meter)
-    if compiled.depends_on_mode:
-        context.shared.system.mark_consulted()
     context.mentioned |= compiled.variables
     context.mentioned.update(_VARIABLE.findall(text) if "{var:" in text else ())
     provided = {
@@ -325,11 +320,7 @@ def _render(
         "roles": sandbox.Function(functools.partial(_query_roles, context)),
     }
     own = {**compiled.template.globals, **provided}
-    direct = {
-        name: variables[name]
-        for name in sorted(compiled.names)
-        if name in variables and not (name in provided and template_warnings.uses_0_3_rules())
-    }
+    direct = {name: variables[name] for name in sorted(compiled.names) if name in variables}
     hidden = {name: own[name] for name in own.keys() & direct.keys()}
     return sandbox.render(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
 

@@ -1,7 +1,6 @@
 """Gives the compiler the facts about the running system on which the defaults of a source document depend.
 
-A document that writes everything out depends only on the renames of its sites and, for some file templates, on the
-compatibility mode.
+A document that writes everything out depends only on the renames of its sites.
 """
 
 import functools
@@ -23,10 +22,6 @@ class RunningSystem(msgspec.Struct, frozen=True):
     """The canonical form of the flat document that the system runs, or to which it is migrating."""
     absent: frozenset[str] = frozenset()
     """The servers of that document that have not joined or have been revoked."""
-    is_mode_0_3: bool = False
-    """Whether file templates follow the rules of release 0.3.0."""
-    is_mode_0_5: bool = False
-    """Whether file templates treat numbers as release 0.5.0 did."""
 
 
 NONE = RunningSystem()
@@ -48,13 +43,7 @@ class RunningSystemLookup:
     def __init__(self, running: RunningSystem) -> None:
         self._body = running.body
         self.absent = running.absent
-        self.is_mode_0_3 = running.is_mode_0_3
-        self.is_mode_0_5 = running.is_mode_0_5
         self.is_consulted = False
-
-    def mark_consulted(self) -> None:
-        """Record that the result of the compilation depends on the system."""
-        self.is_consulted = True
 
     @functools.cached_property
     def document(self) -> model.Document:

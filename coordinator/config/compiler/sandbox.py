@@ -353,10 +353,8 @@ class _Environment(template_dialect.Environment):
 
 
 @functools.cache
-def _environment(*, is_mode_0_3: bool = False) -> _Environment:
+def _environment() -> _Environment:
     environment = _Environment(
-        trim_blocks=is_mode_0_3,
-        lstrip_blocks=is_mode_0_3,
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
         optimized=False,
@@ -381,12 +379,12 @@ def _environment(*, is_mode_0_3: bool = False) -> _Environment:
     return environment
 
 
-def compile_template(text: str, *, is_mode_0_3: bool = False) -> jinja2.Template:
+def compile_template(text: str) -> jinja2.Template:
     """Compile a template. Raises `jinja2.TemplateSyntaxError` for invalid syntax, and `LimitExceededError` if the
     template is too complex.
     """
     _check_size(len(text))
-    environment = _environment(is_mode_0_3=is_mode_0_3)
+    environment = _environment()
     try:
         tree = template_dialect.CheckInserter().visit(_StepCountInserter().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
@@ -420,15 +418,6 @@ def referenced_names(text: str) -> frozenset[str]:
 def suspicious_comment_lines(text: str) -> tuple[int, ...]:
     """Return the lines of a valid template on which a comment starts that was probably meant as text."""
     return tuple(_environment().lexer.doubtful_comments(text))
-
-
-def spacing_depends_on_mode(text: str) -> bool:
-    """Return whether the compatibility mode 0.3 changes the spaces or line breaks of a valid template."""
-    first, second = (
-        [(kind, data) for _line, kind, data in _environment(is_mode_0_3=mode).lex(text) if kind == "data"]
-        for mode in (False, True)
-    )
-    return first != second
 
 
 def render(template: jinja2.Template, names: Mapping[str, object], meter: StepCounter) -> str:

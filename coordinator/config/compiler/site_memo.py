@@ -97,8 +97,6 @@ def fingerprints(shared: values.SharedState, others: object) -> Fingerprints:
         document.templates,
         others,
         numbers.get(None),
-        shared.system.is_mode_0_3,
-        shared.system.is_mode_0_5,
     )
     return Fingerprints(common, sites, outlines)
 

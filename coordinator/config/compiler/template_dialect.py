@@ -187,7 +187,7 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "_defaulted": lambda _context, value: template_values.as_default(value),
     "_joined": lambda _context, *pieces: failed_conversions.join_pieces("".join, pieces),
     "_sliced": _check_slice,
-    "_spelled": lambda _context, number, spelling: template_values.number_literal(number, spelling),
+    "_spelled": lambda _context, number, spelling: template_values.with_spelling(number, spelling),
     "_tested": lambda _context, value: template_filters.check_condition(value),
     "_unhidden": _resolve_shadowed,
 }

@@ -1,7 +1,7 @@
 """Splits a file template into Jinja's tokens, with three changes to Jinja's rules.
 
 - The module `template_spacing` decides about the spaces around tags. Jinja's own options for this also remove the line
-  break after a tag that follows text, and are used only in the compatibility mode 0.3.
+  break after a tag that follows text.
 - The shell's `${#name}` is text and does not start a comment.
 - A decimal number such as `1.50` keeps its spelling.
 """
@@ -28,7 +28,7 @@ class Lexer(lexer.Lexer):
     ) -> Iterator[Token]:
         source = _SHELL_LENGTH.sub(_HIDDEN, lexer.newline_re.sub("\n", source))
         tokens = list(super().tokeniter(source, name, filename, state))
-        for line, kind, text in tokens if self.lstrip_blocks else template_spacing.trim_tag_whitespace(source, tokens):
+        for line, kind, text in template_spacing.trim_tag_whitespace(source, tokens):
             if kind == lexer.TOKEN_FLOAT:
                 yield from _number_tokens(line, text)
             elif text or kind != lexer.TOKEN_DATA:

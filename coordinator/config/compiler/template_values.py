@@ -87,7 +87,6 @@ class _Decimal(float):
     """A decimal number as its author wrote it. `3.10` and `3.1` are the same number, but different versions."""
 
     spelling: str
-    path: findings.Path = ()
     is_variable = False
 
     def __eq__(self, other: object) -> bool:
@@ -99,16 +98,6 @@ class _Decimal(float):
             return True
         are_versions = any(spelling.endswith(".10") for spelling in spellings)
         hint = "to compare versions, write them in quotes; to compare numbers, convert one with the filter `float`"
-        if self.is_variable and other.is_variable and not are_versions:
-            are_versions = template_warnings.uses_0_5_rules()
-            pair = sorted((self, other), key=lambda one: one.spelling)
-            versions = " and ".join(_assignment_hint(one.path, f'"{one.spelling}"') for one in pair)
-            plain = float.__repr__(self)
-            numbers = " and ".join(_assignment_hint(one.path, plain) for one in pair if one.spelling != plain)
-            hint = (
-                f"releases differ here: to compare versions as 0.5.0 did, write {versions}; to compare "
-                f"numbers, write {numbers}"
-            )
         template_warnings.record(
             f"treats {' and '.join(sorted(spellings))} as "
             f"{'different versions' if are_versions else 'the same number'}",
@@ -147,24 +136,16 @@ def with_spelling(number: float, spelling: str) -> SpelledNumber:
 
 def variable_for_template(value: object, number: float | None, path: findings.Path = ()) -> object:
     """Return a scalar of a variable as a template sees it. `number` is given if `value` is that number's spelling."""
-    if number is not None and not template_warnings.uses_0_3_rules():
+    if number is not None:
         value = with_spelling(number, str(value))
     elif isinstance(value, float):
         value = _Decimal(value)
         value.spelling = str(value)
     if isinstance(value, _Decimal):
         value.is_variable = True
-    if isinstance(value, SpelledNumber | _Decimal):
+    if isinstance(value, SpelledNumber):
         value.path = path
     return value
-
-
-def number_literal(number: float, spelling: str) -> object:
-    """Return a decimal number that is written in a template."""
-    rendering = template_warnings.CURRENT.get()
-    if spelling != str(number):
-        rendering.note_dependence()
-    return number if rendering.is_mode_0_3 else with_spelling(number, spelling)
 
 
 def spelling_of(value: Any) -> Any:  # noqa: ANN401 any value of a template
@@ -220,7 +201,7 @@ def to_text(value: object) -> str:
             "give the value a default, as in `get(NAME, '')`",
         )
         return str(value)
-    return str(value) if isinstance(value, bool) and template_warnings.uses_0_3_rules() else to_output(value)
+    return to_output(value)
 
 
 def reads_as_false(value: object) -> bool:
@@ -257,18 +238,18 @@ def round_half_up(value: float, precision: int = 0, method: str = "common") -> f
 
 
 def _is_quoted_in_json(number: SpelledNumber) -> bool:
-    """Return whether JSON gets a number as text. Releases differ on a short number with a plus sign, such as `+49`."""
+    """Return whether JSON gets a number as text. A short number that loses its plus sign gets a warning."""
     if _DIGITS_AS_TEXT.fullmatch(number.spelling):
         return True
     if not _SIGNED_DIGITS.fullmatch(number.spelling):
         return False
-    is_text, text, digits = template_warnings.uses_0_5_rules(), f'"{number}"', number.spelling[1:]
+    text, digits = f'"{number}"', number.spelling[1:]
     template_warnings.record(
-        f"writes {number} as {f'the text {text}' if is_text else f'the number {digits}'}",
-        f"releases differ here: for text as in 0.5.0, write {_assignment_hint(number.path, text)}; "
+        f"writes {number} as the number {digits}",
+        f"for text, write {_assignment_hint(number.path, text)}; "
         f"for a number, write {_assignment_hint(number.path, digits)}",
     )
-    return is_text
+    return False
 
 
 def to_json(value: object, indent: int | str | None, escape: Callable[[str], str]) -> str:

@@ -1,10 +1,7 @@
-"""Collects the expressions of a file template that may not do what their author meant, and tells the template which
-release's rules to follow. The module is pure.
-"""
+"""Collects the expressions of a file template that may not do what their author meant. The module is pure."""
 
 import contextvars
 import inspect
-from collections.abc import Callable
 
 import msgspec
 
@@ -23,11 +20,7 @@ class TemplateWarning(msgspec.Struct, frozen=True):
 class Rendering(msgspec.Struct):
     """The state of one rendering of one file."""
 
-    is_mode_0_3: bool
-    note_dependence: Callable[[], None]
-    """Records that the file depends on the compatibility mode."""
     doubts: dict[TemplateWarning, None] = {}
-    is_mode_0_5: bool = False
     rejects_wrong_numbers: bool = False
     """Whether the 0 that `int` and `float` make of text that is not a number must not reach the file. A document with
     such a 0 is valid, and gets a warning.
@@ -48,20 +41,6 @@ class Rendering(msgspec.Struct):
 
 
 CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
-
-
-def uses_0_3_rules() -> bool:
-    """Return whether the rule of release 0.3.0 applies. Call this function only where the rules differ."""
-    rendering = CURRENT.get()
-    rendering.note_dependence()
-    return rendering.is_mode_0_3
-
-
-def uses_0_5_rules() -> bool:
-    """Return whether the rule of release 0.5.0 applies. Call this function only where the rules differ."""
-    rendering = CURRENT.get()
-    rendering.note_dependence()
-    return rendering.is_mode_0_5
 
 
 def record(message: str, hint: str, rejection: str = "") -> None:

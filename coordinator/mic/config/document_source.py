@@ -22,7 +22,6 @@ from coordinator.config import (
 from coordinator.config.changes import rendering, site_renames
 from coordinator.config.compiler import running
 from coordinator.config.reading import format_checks
-from coordinator.host import compatibility
 from coordinator.mic.config import (
     active_grants,
     compiling,
@@ -114,7 +113,6 @@ class _LastRead:
     files: compiling.Files = ()
     basis: "running.RunningSystem | None" = None
     """The running system, if the result depends on it."""
-    modes = (False, False)
     reading: "reading.Reading | None" = None
 
 
@@ -125,8 +123,7 @@ async def parse_and_validate(ctx: context.RequestContext, files: Sequence[base.F
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
     basis, last = await running_system.from_context(ctx), ctx.component(_LastRead)
-    modes = (basis.is_mode_0_3, basis.is_mode_0_5)
-    is_known = last.files == data and last.modes == modes and last.basis in (None, basis)
+    is_known = last.files == data and last.basis in (None, basis)
     if last.reading is not None and is_known:
         return last.reading
     result = await compiling.validate_with_limits(
@@ -139,7 +136,6 @@ async def parse_and_validate(ctx: context.RequestContext, files: Sequence[base.F
     # Free memory or a newly installed role type (rule S18) can change the result for the same files.
     if result.valid and all(finding.rule != "S18" for finding in result.findings):
         last.files, last.basis, last.reading = data, basis if result.uses_defaults else None, result
-        last.modes = modes
     return result
 
 
@@ -187,18 +183,7 @@ async def prepare_document(ctx: context.RequestContext, source: base.Source) -> 
             ctx, (*reported, *await missing_users(ctx, ready.document, texts)), ready.document
         )
         ready = msgspec.structs.replace(ready, warnings=to_api_faults(resolved, texts))
-    ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
-    if not ctx.is_mode_0_1:
-        return ready
-    if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
-        message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode 0.1 is on"
-        hint = (
-            "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat "
-            "off` or `tiercast compat 0.2`"
-        )
-        raise InvalidError(message, to_api_faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
-    warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
-    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults(warnings)))
+    return await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
 
 
 async def missing_users(
@@ -271,26 +256,6 @@ def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
     """Return the document with an added warning about its source files."""
     warning = findings.Finding("S01", "warning", ("schema",), message, hint)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *to_api_faults([warning])))
-
-
-def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
-    """Warn if the document has placeholders that keep their meaning from release 0.1.0 because the compatibility
-    mode is on. A single warning covers all such placeholders.
-    """
-    roles = expansion.expand(document).roles.values()
-    texts = {
-        placed.name: placeholders for placed in roles if (placeholders := compatibility.differing_placeholders(placed))
-    }
-    if not texts:
-        return []
-    listed = wording.listing(sorted({text for placeholders in texts.values() for text in placeholders}))
-    message = (
-        f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
-    )
-    hint = "to give placeholders their current meaning, run `tiercast compat off`"
-    return [
-        findings.Finding(rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint)
-    ]
 
 
 def _align_with_active(ctx: context.RequestContext, ready: Prepared) -> Prepared:

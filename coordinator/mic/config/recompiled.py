@@ -17,10 +17,7 @@ from tiercast.common import wording
 
 _File = tuple[names.RoleName, str]
 """The name of a role and of one of its files."""
-_HINT = (
-    "review these files in the plan; the changelog lists the corrections of each release, "
-    "and docs/old-releases.md says what the compatibility modes 0.3 and 0.5 change"
-)
+_HINT = "review these files in the plan; the changelog lists the corrections of each release"
 
 
 class _Differences(dict[names.Digest, tuple[_File, ...]]):

@@ -18,12 +18,11 @@ from coordinator.mic.config import (
     document_source,
     kept_source,
     plan,
-    revision_traces,
     secret_pins,
 )
 from coordinator.mic.migration import derived_source
 from coordinator.mic.request import context
-from coordinator.mic.state import migrations, records, rollout_record, rollout_store
+from coordinator.mic.state import migrations, records, rollout_record
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import wording
@@ -71,21 +70,23 @@ async def merge_change(
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
     await check_renames(ctx, origin, destination, requested.document)
     origins = origin, ctx.state.document, destination, requested.document
-    result = await plan.run_in_thread_if_large(requested, _follow_renames, result, origins)
+    result = await plan.run_in_thread_if_large(requested, follow_renames, result, origins)
     await check_groups(ctx, result.active, result.goal)
     origin_texts, destination_texts, warning = await _merged_source_files(ctx, requested, (origin, destination), result)
     if warning:
         requested = document_source.with_warning(
             requested, warning, "apply your complete source again when the migration has ended"
         )
-    after = await plan.run_in_thread_if_large(requested, _updated, migration, result, origin_texts, destination_texts)
+    after = await plan.run_in_thread_if_large(
+        requested, updated_documents, migration, result, origin_texts, destination_texts
+    )
     if result.active == requested.document:
         return after, requested
     document = await document_source.prepare_generated(ctx, result.active, after.texts_of(result.active))
     return after, msgspec.structs.replace(document, warnings=requested.warnings)
 
 
-def _follow_renames(result: merge.MergeResult, origins: tuple[model.Document, ...]) -> merge.MergeResult:
+def follow_renames(result: merge.MergeResult, origins: tuple[model.Document, ...]) -> merge.MergeResult:
     documents = result.active, result.goal, result.base
     return merge.MergeResult(*(role_references.follow_renames(one, origins) for one in documents))
 
@@ -244,7 +245,7 @@ def _by_path(files: kept_source.Texts) -> dict[str, records.Text]:
     return {file.name.removeprefix(folder): file for file in files}
 
 
-def _updated(
+def updated_documents(
     migration: rollout_record.Migration,
     result: merge.MergeResult,
     origin_texts: kept_source.Texts,
@@ -254,48 +255,3 @@ def _updated(
     if migration.back:
         return migrations.Documents(origin, destination, origin_texts, destination_texts)
     return migrations.Documents(destination, origin, destination_texts, origin_texts)
-
-
-async def adopt_older_changes(ctx: context.RequestContext) -> None:
-    """Merge into the migration in progress any changes that were applied while a 0.1.0 coordinator was the leader.
-    Release 0.1.0 is unaware of migrations.
-
-    If those changes overlap with the migration, the migration pauses before it overwrites them.
-    """
-    before = ctx.state.latest_rollout
-    record, migration, documents = before.in_progress, before.migration, before.documents
-    if record is None or migration is None or documents is None:
-        return
-    active = ctx.state.version.revision
-    known = await _last_migration_aware_revision(ctx, record.base.revision)
-    previous = None if known == active else await ctx.document(known)
-    if previous is None:
-        return
-    origin, destination = documents.ends(migration)
-    result, overlap = await plan.run_in_thread_if_large(
-        ctx.state, merge.merge_with_conflicts, previous, destination, origin, ctx.state.document
-    )
-    origins = origin, previous, destination, ctx.state.document
-    result = await plan.run_in_thread_if_large(ctx.state, _follow_renames, result, origins)
-    if overlap:
-        reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"
-        record = rollout_record.with_state(record, rollout_record.State.PAUSED, reason)
-    documents = _updated(migration, result, documents.texts_of(result.base), documents.texts_of(result.goal))
-    after = before.with_record(documents.update_record(record), documents)
-    state = msgspec.structs.replace(ctx.state, latest_rollout=after)
-    async with ctx.write_lock:
-        await ctx.commit(context.Change(rollout_store.writes(before, after), state))
-
-
-async def _last_migration_aware_revision(ctx: context.RequestContext, start: int) -> int:
-    """Return the newest revision whose coordinator supported migrations. The search goes back no further than
-    revision `start`.
-
-    Release 0.1.0 does not support migrations. A revision from that release is recognised because it has no stored
-    trace.
-    """
-    for revision in sorted(ctx.state.records, reverse=True):
-        is_issued = revision <= ctx.state.version.revision
-        if is_issued and (revision <= start or await revision_traces.of_revision(ctx, revision) is not None):
-            return revision
-    return start

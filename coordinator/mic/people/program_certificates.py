@@ -20,15 +20,13 @@ from tiercast.api import people as apitypes_people
 DAY_S = 86400.0
 
 
-def issue(ctx: context.RequestContext, caller: context.Caller, record: accounts.TokenRecord, public: bytes) -> str:
+def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: bytes) -> str:
     """Issue a client certificate that represents a token and expires with it, and return the certificate as PEM.
     `public` is the program's public key.
     """
     wall = ctx.clock.wall()
     span = certificates.Validity(wall, (record.expires - wall) / DAY_S)
-    return authority.issue_token_certificate(
-        ctx.deps.authority, record.id, record.name, public, span, common_name=bool(ctx.mode(caller))
-    ).decode()
+    return authority.issue_token_certificate(ctx.deps.authority, record.id, record.name, public, span).decode()
 
 
 async def renew(
@@ -53,7 +51,7 @@ async def renew(
         detail = f"renewed token {record.id} of {record.name}@{record.domain}"
         await stored_accounts.commit(ctx, caller, stored_accounts.put_operations(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()
-    return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, caller, renewed, public), ca_pem)
+    return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
 
 
 def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:

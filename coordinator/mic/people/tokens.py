@@ -187,7 +187,7 @@ async def create(
     answer = answer if added is None else msgspec.structs.replace(answer, account_added=True)
     if not public:
         return answer
-    pem, ca_pem = program_certificates.issue(ctx, caller, record, public), ctx.deps.authority.ca_pem.decode()
+    pem, ca_pem = program_certificates.issue(ctx, record, public), ctx.deps.authority.ca_pem.decode()
     return msgspec.structs.replace(answer, certificate_pem=pem, ca_pem=ca_pem)
 
 

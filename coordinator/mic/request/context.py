@@ -19,7 +19,7 @@ import msgspec
 from coordinator import effects, names, role
 from coordinator.config import document_pair, expansion, model
 from coordinator.domains import accounts, password_workers
-from coordinator.host import compatibility, logs
+from coordinator.host import logs
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.request import notifier, server_requests
 from coordinator.mic.state import (
@@ -66,8 +66,6 @@ class Dependencies(msgspec.Struct, frozen=True):
     clock: effects.Clock
     random: effects.Random
     password_cost: passwords.Cost = passwords.Cost()
-    server_mode: Callable[[], str] = lambda: compatibility.OFF
-    """Returns the compatibility mode of this server, which its environment can turn on."""
     save_authority: Callable[[_Authority], None] = lambda _authority: None
     """Saves a newer certificate authority on this machine. The store has an encrypted copy in any case."""
     lineage: port.Lineage | None = None
@@ -112,8 +110,6 @@ class Caller(msgspec.Struct, frozen=True):
     """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
     entry: document_pair.RequestOrigin = document_pair.RequestOrigin()
     """The web role through which the request reached the coordinator. A change must not remove that path."""
-    mode: str = ""
-    """The compatibility mode that the caller asks for."""
     claim: messages.Claim | None = None
     """If the caller is a server, the machine on which it runs."""
     team: Team | None = None
@@ -337,17 +333,6 @@ class RequestContext:
         }
 
     # --- changes --------------------------------------------------------------------------------------------------
-
-    @property
-    def is_mode_0_1(self) -> bool:
-        """Return whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
-        return self.mode() == compatibility.MODE
-
-    def mode(self, caller: Caller | None = None) -> str:
-        """Return the compatibility mode of the system, or that of a request if its caller asks for an older one."""
-        target = self.state.content.target
-        published = target and target.published_mode
-        return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
 
     @contextlib.asynccontextmanager
     async def lock_for_change(self) -> AsyncIterator[None]:

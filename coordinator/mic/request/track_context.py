@@ -120,9 +120,6 @@ class TrackContext(context.RequestContext):
 
     # --- methods that need the whole system ---------------------------------------------------------------------------
 
-    def mode(self, caller: context.Caller | None = None) -> str:
-        return self._root.mode(caller)
-
     def served(self) -> master.ServedState:
         return self._root.served()
 

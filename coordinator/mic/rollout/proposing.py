@@ -78,7 +78,6 @@ async def propose(
         leaves_halted_release=caller.team is None and bool(_remaining_halted_releases(ctx, change)),
         joins_migration=merged is not None,
         is_irreversible=migration_plan is not None and any(step.final or step.action for step in migration_plan.steps),
-        is_mode_0_2=bool(ctx.mode(caller)),
         is_of_team=caller.team is not None,
         overruled_teams=await policy_inputs.overruled_teams(ctx, change, document, change_plan.difference),
     )

@@ -5,7 +5,6 @@ confirm.
 import msgspec
 
 from coordinator import names
-from coordinator.mic.config import running_system
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes, undo_plans
 from coordinator.mic.rollout.planning import (
@@ -145,8 +144,7 @@ async def _steer_track(
     is_current = selection.matches_revision(record, request.revision) and record not in ctx.state.latest_rollout.owed
     if not (owed or is_current or request.action == "skip" or request.now):
         raise _no_such_release_error(ctx, record, request)
-    is_named = request.revision or (request.application and running_system.follows_commands_0_6(ctx))
-    if request.action == "abort" and request.any_kind and not is_named:
+    if request.action == "abort" and request.any_kind and not request.revision:
         await _check_not_done(ctx, record, is_owed=bool(owed))
     predicted = None
     if owed and request.action == "abort":

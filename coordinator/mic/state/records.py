@@ -54,9 +54,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     already_failing: tuple[names.RoleName, ...] = ()
     """The roles that were failing when the revision was activated. The list may be truncated."""
     implies_keep: bool | None = None
-    """Whether the system was in a recent compatibility mode, in which `auto_revert` alone makes replicas restart in
-    turn. Release 0.6.0 follows this field instead of the mode. It is None in the entries of older releases.
-    """
+    """False in new entries, because 0.12.0 would otherwise infer a compatibility mode after a downgrade."""
     applications: tuple[str, ...] = ()
     """The applications that the revision has changed, or nothing if the system had no applications."""
     keeps_versions: bool = False

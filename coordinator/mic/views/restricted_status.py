@@ -15,7 +15,7 @@ from tiercast.api import base
 PERMITTED_FIELDS = (
     # The state of the system as a whole.
     *("version", "digest", "coordinator", "index", "migration", "staged", "last_backup_age_s"),
-    *("compatibility", "compatibility_modes", "isolated"),
+    "isolated",
     # `views_status.status` limits these fields to the visible sites.
     *("sites", "left_out", "remarked", "remarked_count", "programs", "old_workers", "old_workers_count"),
     *("dependent_groups", "groups", "group_counts", "failed_jobs", "failed_jobs_count"),

@@ -14,7 +14,7 @@ from coordinator import features, names, program
 from coordinator.config import expansion, topology
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
-from coordinator.mic.config import compatibility_mode, redundancy_warnings, revision_traces
+from coordinator.mic.config import redundancy_warnings, revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
@@ -358,8 +358,6 @@ async def status(
         dependent_groups=failover_state.coordinator_dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        compatibility=compatibility_mode.main_mode(ctx),
-        compatibility_modes=compatibility_mode.active_modes(ctx),
         old_workers=tuple((old_workers := _servers_with_old_workers(ctx, wanted, sites))[:NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),

@@ -415,7 +415,8 @@ class Publisher:
                 f"the server belongs to another cluster: {hello.cluster[:32]} (expected {self._cluster})",
                 limits.BACKOFF_CLAMP_MAX_S,
             )
-        if too_far := versions.incompatibility_reason(hello):
+        # The server agent must learn the protocol of its worker process, and refuses an incompatible one itself.
+        if hello.kind is not messages.ChildKind.NODE and (too_far := versions.incompatibility_reason(hello)):
             return Refuse(too_far, limits.BACKOFF_CLAMP_MAX_S)
         return self._authorize(peer, hello, proof)
 

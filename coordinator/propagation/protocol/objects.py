@@ -290,13 +290,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     record: bytes = b""
     """The sha256 of the active revision's signed record. `signed_revision` sets and reads this field."""
     compatible: bool = False
-    """Whether the system is in the compatibility mode 0.1 (`host.compatibility`). Each new target inherits the value
-    from the previous one.
-    """
+    """With `compatible_0_2`, `recent_mode` and `commands_0_6`, the modes of 0.12.0; see `mic.old_data.modes`."""
     window: RestartPolicy | None = None
     """Read this field as `restart_policy`. The field keeps the name that released programs pass to the constructor."""
     compatible_0_2: bool = False
-    """Whether the system is in the compatibility mode 0.2."""
     second_schema: tuple[int, ...] = ()
     """Those of the target's revisions whose source is a `tiercast/2` document. A compiled document does not show
     that.
@@ -314,12 +311,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     of `restart_policy` except `pending`, which describe a joint release for the coordinator.
     """
     recent_mode: str = ""
-    """The compatibility mode 0.5 or 0.6, if the system is in one. Read it with `SignedTarget.recent_mode`."""
     earlier_revisions: tuple[EarlierRevision, ...] = ()
     """The revisions of the urgent fixes that servers owe, of the secrets that sites use, and of `returns`."""
     returns: tuple[Return, ...] = ()
     commands_0_6: bool = False
-    """Whether the system is in the compatibility mode 0.6-commands. Read it with `SignedTarget.commands_0_6`."""
 
     @property
     def restart_policy(self) -> RestartPolicy | None:

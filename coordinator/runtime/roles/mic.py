@@ -12,7 +12,6 @@ start-up.
 import contextlib
 import errno
 import functools
-import os
 import pathlib
 from collections.abc import Awaitable, Callable
 
@@ -24,7 +23,7 @@ from coordinator.api.direct import server as direct_server
 from coordinator.config import core_params, topology
 from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
 from coordinator.hop.artifacts import installs
-from coordinator.host import compatibility, disk, logs, machine_addresses, role_types, ticks
+from coordinator.host import disk, logs, machine_addresses, role_types, ticks
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
@@ -524,8 +523,6 @@ class MicRole:
         local_state = msgspec.structs.replace(server_state.load_for_role(context), own=self._local_state.own)
         identity = local_state.own.identity
         self._authority = await authority_keys.load_newest(store, local_state.root, identity, self._authority)
-        # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
-        from_0_1 = local_state.content.target is not None and local_state.content.target.published_mode is None
         deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
@@ -534,12 +531,6 @@ class MicRole:
             role_types.load,
             context.clock,
             context.random,
-            server_mode=lambda: (
-                compatibility.server_mode(
-                    context.server_directory, default=compatibility.MODE if from_0_1 else compatibility.OFF
-                )
-                or compatibility.requested_mode(os.environ)
-            ),
             save_authority=functools.partial(authority.Authority.save, disk=local_state.root),
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,

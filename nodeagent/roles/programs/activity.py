@@ -24,7 +24,7 @@ import msgspec
 
 from coordinator import effects, role
 from coordinator.config import standby
-from coordinator.host import compatibility, logs, procfs, safe_files, ticks
+from coordinator.host import logs, procfs, safe_files, ticks
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, mode_tracker, program, watching
 from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, InstanceMode
@@ -283,9 +283,7 @@ class ModeController:
         if self.current_mode != ACTIVE:
             return False
         number = process_params.signal_number(self._control.now().params.stop.signal)
-        has_exited = status is not None and status >= 0
-        is_tolerated = has_exited and compatibility.server_mode(self._control.now().context.server_directory)
-        is_clean = requested and (status in {0, -number, 128 + number} or bool(is_tolerated))
+        is_clean = requested and status in {0, -number, 128 + number}
         self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
         self._is_interrupted = not is_clean and (is_hung or not requested)
         if not self._is_interrupted and not self._tracker.keeps_crashing:

@@ -17,7 +17,7 @@ import msgspec
 from coordinator import effects, role
 from coordinator.artifacts import store
 from coordinator.config import artifact_references, secret_references
-from coordinator.host import compatibility, safe_files
+from coordinator.host import safe_files
 from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
@@ -41,19 +41,14 @@ class Program:
         self.state = pathlib.Path(context.state_directory)
         self.identity = params.identity or context.role
         node = pathlib.Path(context.node_directory)
-        shares_node_folder = not params.user and (node / "files" / self.identity).is_dir()  # see `node_folder.prepare`
-        self._base_directory = node if shares_node_folder else self.state
+        has_unmoved_data = not params.user and (node / "files" / self.identity).is_dir()  # see `program_data`
+        self._base_directory = node if has_unmoved_data else self.state
         self.files = (
             secret_files.SecretFiles(
                 self._base_directory, context.role, pathlib.Path(context.server_directory), self.identity
             )
             if params.secrets
             else program_files.Files(self._base_directory, self.identity)
-        )
-        self._fill = (
-            compatibility.fill_placeholders_0_1
-            if compatibility.is_server_in_mode_0_1(context.server_directory)
-            else placeholders.substitute
         )
 
     @property
@@ -326,7 +321,7 @@ class Program:
             "role": context.role,
             "site": context.site,
         }
-        return self._with_secrets(self._fill(self._with_artifacts(text), values), files)
+        return self._with_secrets(placeholders.substitute(self._with_artifacts(text), values), files)
 
     def _with_secrets(self, text: str, files: pathlib.Path | None) -> str:
         """Replace the placeholders of secrets. This is the last substitution, so that the value of a secret is

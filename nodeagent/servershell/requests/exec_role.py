@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.config import active_references, expansion
-from coordinator.host import compatibility, role_types
+from coordinator.host import role_types
 from nodeagent.servershell.checks import rehearsal
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import active_state, role_errors
@@ -32,8 +32,6 @@ def command_template(
     program, and `RoleRefusedError` if the server lacks its user or one of its secrets.
     """
     expanded, placed, node = running
-    if compatibility.is_server_in_mode_0_1(str(layout.root)):
-        placed = msgspec.structs.replace(placed, references={})
     catalogue = role_types.with_builtin_job(role_types.load())
     kind = catalogue.get(placed.type)
     if kind is None or kind.program is None:

@@ -63,12 +63,8 @@ class DataSettings(msgspec.Struct, frozen=True):
     declares_data: bool = True
 
 
-def data_settings(
-    placed: expansion.PlacedRole | None, *, expects_files: bool, is_mode_0_5: bool = False
-) -> DataSettings:
-    """Return what a role's parameters say about its data. Only the role host resolves `data_directory`. In the
-    compatibility mode 0.5, every role counts as declaring data.
-    """
+def data_settings(placed: expansion.PlacedRole | None, *, expects_files: bool) -> DataSettings:
+    """Return what a role's parameters say about its data. Only the role host resolves `data_directory`."""
     if placed is None:
         return DataSettings(expects_files=expects_files)
     params = placed.params
@@ -79,7 +75,7 @@ def data_settings(
         not params.get("synced"),
         expects_files,
         "standby" not in params,
-        is_mode_0_5 or standby.declares_data(params),
+        standby.declares_data(params),
     )
 
 

@@ -12,7 +12,6 @@ A *failover set* consists of the active instance of a program and its standbys.
 """
 
 import math
-import os
 from collections.abc import Container, Iterable, Sequence
 
 import anyio
@@ -23,8 +22,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
-from coordinator.host import compatibility, logs, ticks
-from coordinator.propagation import mirror
+from coordinator.host import logs, ticks
 from coordinator.propagation.failover import naming, protection, records, site
 from coordinator.propagation.parent import seniority
 from coordinator.propagation.protocol import activity, messages
@@ -89,7 +87,6 @@ class Failover:
         self._wake, self._advanced = anyio.Event(), anyio.Event()
         self._following = anyio.Lock()
         self._advanced_at = -math.inf
-        self._mode_target: mirror.SignedTarget | None = None
 
     def notify(self) -> None:
         """Wake the failover task immediately, because the document or a vote has changed or a promotion was
@@ -125,14 +122,6 @@ class Failover:
             while not all(site.may_exit(one, active_state.now_s()) for one in self.votes.participants.values()):
                 await self._advanced.wait()
 
-    def _apply_compatibility_mode(self) -> None:
-        """Tell the votes whether the system or this server is in the compatibility mode 0.5."""
-        target = self._machine.content.target
-        if target is not self._mode_target:
-            self._mode_target = target
-            modes = (compatibility.requested_mode(os.environ), "" if target is None else target.recent_mode)
-            self.votes.is_mode_0_5 = compatibility.MODE_0_5 in modes
-
     async def _advance(self) -> None:
         machine, revision = self._machine, self.votes.revision
         own, expanded = machine.admission, machine.expanded
@@ -150,7 +139,6 @@ class Failover:
             )
         self.votes.is_leaving = self.votes.is_leaving or machine.workers.is_stopping
         self.votes.departures = machine.revisions.departures
-        self._apply_compatibility_mode()
         await self.votes.advance()
         self._advanced_at = active_state.now_s()
         for one in self.votes.participants.values():

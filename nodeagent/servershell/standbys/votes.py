@@ -87,7 +87,6 @@ class Votes:
         """What the server needs from each set before it starts the next revision."""
         self.is_leaving = False
         """Whether the server is stopping."""
-        self.is_mode_0_5 = False
         self._layout, self._run, self._worker_summaries = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
@@ -284,7 +283,6 @@ class Votes:
         storage = active_roles.data_settings(
             placed,
             expects_files=comparison.other_instance_has_files(record, instance, known),
-            is_mode_0_5=self.is_mode_0_5,
         )
         return described(active_roles.instance_state(self._layout, workers, instance.role, storage, due))
 

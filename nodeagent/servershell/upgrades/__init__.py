@@ -1,1 +1,1 @@
-"""Moves a server to another release of Tiercast, or into a compatibility mode."""
+"""Moves a server to another release of Tiercast."""

@@ -7,7 +7,7 @@ sent it exits.
 
 from coordinator import names
 from coordinator.config import applications, long_stops, references, topology
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, versions
 from nodeagent.servershell.workers import dormancy, replacement
 from nodeagent.supervision import machine
 from tiercast.common import limits
@@ -100,7 +100,12 @@ class Node:
     @property
     def keeps_params_on_stop(self) -> bool:
         """See `Replacement.keeps_parameters`."""
-        return self.replacement.keeps_parameters(self.planned)
+        return not self.is_too_old and self.replacement.keeps_parameters(self.planned)
+
+    @property
+    def is_too_old(self) -> bool:
+        """Whether the process is refused because of its protocol. `old_data.start_check` replaces such a process."""
+        return self.max_protocol < versions.OLDEST
 
     @property
     def runs_only_jobs(self) -> bool:
@@ -128,7 +133,7 @@ class Node:
         worker process.
         """
         self._extend_stop_while_draining(now)
-        if self.process.state is not machine.State.RUNNING or self.link is not None:
+        if self.process.state is not machine.State.RUNNING or self.link is not None or self.is_too_old:
             self._unheard_since = None
         elif self._unheard_since is None:
             self._unheard_since = now

@@ -6,7 +6,7 @@ worker process is stopped only when the previous one is ready again. If a proces
 ends. Processes that run a coordinator are restarted last.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from coordinator import names, program
 from coordinator.config import model
@@ -34,9 +34,7 @@ def _runs_coordinator(item: node.Node) -> bool:
 
 
 class RollingRestart:
-    """Tracks a rolling restart of a server's worker processes. Nothing is restarted until `begin` or `add` is
-    called.
-    """
+    """Tracks a rolling restart of a server's worker processes. Nothing is restarted until `begin` is called."""
 
     def __init__(self) -> None:
         self._waiting: list[names.NodeName] = []
@@ -53,10 +51,6 @@ class RollingRestart:
         """
         result = [item for item in nodes.values() if is_outdated(item) and (everything or has_only_builtin_roles(item))]
         self._waiting = [item.name for item in sorted(result, key=lambda item: (_runs_coordinator(item), item.name))]
-
-    def add(self, node_names: Iterable[names.NodeName]) -> None:
-        """Add worker processes to the rolling restart, regardless of the version that they run."""
-        self._waiting += [name for name in node_names if name not in self._waiting]
 
     def next_to_stop(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
         """Take the next step of the rolling restart. Return the name of the worker process that must stop now, or

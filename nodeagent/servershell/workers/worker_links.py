@@ -9,7 +9,7 @@ from coordinator.config import applications
 from coordinator.propagation import mirror
 from coordinator.propagation.child import object_verifier, subscriber
 from coordinator.propagation.parent import authorization, publisher
-from coordinator.propagation.protocol import events, messages, objects
+from coordinator.propagation.protocol import events, messages, objects, versions
 from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts
 
 UNIX_PEER = "process "
@@ -111,6 +111,9 @@ class WorkerLinks:
             return publisher.Admit(publisher.Scope.NOTHING, server)
         if hello.kind is messages.ChildKind.NODE and hello.name in self._workers.nodes:
             item = self._workers.nodes[names.NodeName(hello.name)]
+            if too_far := versions.incompatibility_reason(hello):
+                item.on_hello(hello.max_protocol, ())
+                return publisher.Refuse(too_far)
             digest = self.publisher.content_for(hello).digest
             item.on_hello(hello.max_protocol, self._excerpts.unknown_keys(digest, hello.max_protocol))
             return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))

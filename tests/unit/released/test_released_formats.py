@@ -16,7 +16,7 @@ from msgspec import inspect
 import coordinator
 import nodeagent
 import tiercast
-from tests.released import encodings, formats, records, registry, releases
+from tests.released import encodings, formats, records, registry, releases, upgrade_notes
 
 FORMATS_SHA256 = {
     releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
@@ -64,7 +64,9 @@ def test_released_bytes_decode_and_encode_to_the_same_values(release: releases.R
     assert codec == known.codec
     if known.decoded:
         new = formats.recoded(data, known.type, codec)
-        assert formats.contains(formats.plain(new, codec), formats.plain(data, codec))
+        old = formats.plain(data, codec)
+        old = upgrade_notes.without_removed_fields(old) if name in formats.WITH_REMOVED_FIELDS else old
+        assert formats.contains(formats.plain(new, codec), old)
     for partial in registry.PARTIAL_READERS.get(name, ()):
         assert formats.recoded(data, partial, codec)
 

@@ -23,8 +23,6 @@ RESTART_S = 30.0  # how long `send` waits for a server agent that is starting or
 RESPAWN_S = 10.0  # within this time, a service manager restarts an agent that has ended
 RESTART_FILE = "restarting"
 """A file in the server's directory. Its modification time says until when the next agent is expected."""
-MODE_FILE = "mode-0.6-commands"
-"""A file in the server's directory that exists in that compatibility mode."""
 _QUEUE_FULL_S, _RESEND_S = 0.01, 0.1
 _REUSE_S = 1.0  # the agent closes an idle connection after 5 s
 _BATCH_ENTRIES, _BATCH_BYTES = 1000, 1024 * 1024  # in one request
@@ -303,14 +301,6 @@ def _server_directory(socket_path: str) -> str:
     return folder if name == "keys.sock" else os.path.split(folder)[0]
 
 
-def _waits_as_in_0_6(socket_path: str) -> bool:
-    """Return whether an entry with an ID waits even for a stopped agent, because of the compatibility mode."""
-    root = _server_directory(socket_path)
-    if os.environ.get("TIERCAST_COMPAT", "").strip() == "0.6-commands":
-        return os.access(root, os.F_OK)
-    return os.access(f"{root}/{MODE_FILE}", os.F_OK)
-
-
 def _is_restarting(socket_path: str, waited_s: float) -> bool:
     """Return whether an agent that does not respond is about to return. A killed agent cannot announce that, but it
     leaves its socket behind.
@@ -373,8 +363,7 @@ class Sending:
                 )
             except (exceptions.UnreachableError, exceptions.UnknownOutcomeError) as error:
                 unknown_outcome = error if isinstance(error, exceptions.UnknownOutcomeError) else unknown_outcome
-                has_id = "id" in origin or "entries" in origin
-                if not self._may_retry(time.monotonic() - started, has_id=has_id) or (unknown_outcome and not origin):
+                if not self._may_retry(time.monotonic() - started) or (unknown_outcome and not origin):
                     raise (unknown_outcome or self._with_retry_hint(error)) from error.__cause__
             except exceptions.TiercastError as error:
                 if unknown_outcome is not None:
@@ -388,10 +377,9 @@ class Sending:
         advice = "to wait for a stopped agent, pass `retry=SECONDS` to the call or `--retry` to `kv send`"
         return exceptions.UnreachableError(error.message, hint=f"{error.hint}; {advice}" if error.hint else advice)
 
-    def _may_retry(self, waited_s: float, *, has_id: bool) -> bool:
+    def _may_retry(self, waited_s: float) -> bool:
         if self._retry_s is None or isinstance(self._retry_s, _DefaultRetry):
-            is_patient = has_id and waited_s < RESTART_S and _waits_as_in_0_6(self._socket_path)
-            return is_patient or _is_restarting(self._socket_path, waited_s)
+            return _is_restarting(self._socket_path, waited_s)
         has_server = os.access(os.path.dirname(self._socket_path), os.F_OK)  # noqa: PTH120 the path is text
         return has_server and waited_s < self._retry_s
 

@@ -418,7 +418,7 @@ class Transaction:
             author="" if self.caller is None else self.caller.name,
             request="" if self.caller is None else self.caller.request,
             request_digest=self.request_digest,
-            implies_keep=bool(self.target.recent_mode),
+            implies_keep=False,
             is_refresh=release_labels.differ_only_in_refresh(self.ctx.state.document, expanded.document),
             is_of_team=history_entries.is_of_team(self.ctx, self.caller, rollout),
         )

@@ -13,7 +13,6 @@ import msgspec
 from coordinator.config import expansion, model, published_keys
 from coordinator.config.changes import application_changes, diff, removal_guard, transition
 from coordinator.config.migration import rendering
-from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import renames
 from coordinator.mic.holds import freezes
@@ -350,13 +349,10 @@ def _check_change_rules(_ctx: context.RequestContext, proposal: request.Proposal
         )
 
 
-def _check_removal_limit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _check_removal_limit(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     if not proposal.caller.entry.local:  # the local rollback always shows its plan first
-        mode, allowed = ctx.mode(proposal.caller), proposal.request.allow_removals
-        if mode == compatibility.MODE_0_2 and allowed == removal_guard.UNSAID:
-            allowed = removal_guard.NO_SITE
-        waived = mode == compatibility.MODE or (proposal.request.is_rollback and not mode)
-        removal_guard.check(proposal.plan.removals, allowed, waived=waived)
+        change = proposal.request
+        removal_guard.check(proposal.plan.removals, change.allow_removals, waived=change.is_rollback)
 
 
 def _check_outboxes_delivered(ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -71,8 +71,6 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     needs_migration: bool = False
     is_irreversible: bool = False
     """Whether the change is a migration with a step that cannot be reverted."""
-    is_mode_0_2: bool = False
-    """Whether a compatibility mode asks for the behaviour of release 0.2.0."""
     affects_service: bool = True
     """Whether the change affects a server that already runs a role."""
     restores_untried: bool = False
@@ -166,11 +164,10 @@ def resolve(
     given = _Inputs(kind, options, document, rollout_settings.of_document(document), situation)
     by, window = _resolve_batch_unit(given), _resolve_window(given)
     is_site = by.value == "site"
-    is_as_in_0_2 = situation.is_mode_0_2 and not (is_site or window.value)  # 0.2.0 had neither
-    stages = _resolve_stages(given, by_site=is_site, is_as_in_0_2=is_as_in_0_2)
+    stages = _resolve_stages(given, by_site=is_site)
     is_gradual = bool(stages.value or window.value)
     keep = _resolve_keep(given, is_gradual=is_gradual)
-    keep_per = _resolve_keep_per(given, is_as_in_0_2=is_as_in_0_2)
+    keep_per = _resolve_keep_per(given)
     stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
     return Policy(
         stages=stages.value,
@@ -262,7 +259,7 @@ def _resolve_batch_unit(given: _Inputs) -> _Setting[str]:
     return _from_document(str(given.section.by), _DEFAULTS.by, given.schedule_override)
 
 
-def _resolve_stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Setting[tuple[str, ...]]:
+def _resolve_stages(given: _Inputs, *, by_site: bool) -> _Setting[tuple[str, ...]]:
     options, situation = given.options, given.situation
     if options.stages and not options.stages_default:
         return _Setting(options.stages, PolicyValueSource.OPTION)
@@ -275,8 +272,7 @@ def _resolve_stages(given: _Inputs, *, by_site: bool, is_as_in_0_2: bool) -> _Se
         stages = _from_document(tuple(map(str, given.section.stages)), (), given.schedule_override)
     if not stages.value and (by_site or (given.kind is Kind.UPGRADE and not given.ends_all_waits)):
         stages = _Setting(ONE_CANARY, PolicyValueSource.DEFAULT)
-    is_unstaged_in_0_2 = is_as_in_0_2 and bool(options.confirm_s or situation.needs_migration)
-    if stages.value and (situation.joins_migration or situation.passes_rollout or is_unstaged_in_0_2):
+    if stages.value and (situation.joins_migration or situation.passes_rollout):
         return _Setting((), PolicyValueSource.KIND)
     return stages
 
@@ -316,7 +312,7 @@ def _resolve_keep(given: _Inputs, *, is_gradual: bool) -> _Setting[int]:
     return _from_document(given.section.keep, _DEFAULTS.keep)
 
 
-def _resolve_keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:
+def _resolve_keep_per(given: _Inputs) -> _Setting[str]:
     options, undone = given.options, given.situation.undone
     if options.keep_per:
         return _Setting(options.keep_per, PolicyValueSource.OPTION)
@@ -327,7 +323,7 @@ def _resolve_keep_per(given: _Inputs, *, is_as_in_0_2: bool) -> _Setting[str]:
         return _Setting(given.section.keep_per, PolicyValueSource.DOCUMENT)
     elif (options.by or given.section.by) == "site":
         return _Setting(replica_sets.SITE, PolicyValueSource.DEFAULT)
-    return _Setting(replica_sets.SYSTEM if is_as_in_0_2 else "", PolicyValueSource.DEFAULT)
+    return _Setting("", PolicyValueSource.DEFAULT)
 
 
 def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:

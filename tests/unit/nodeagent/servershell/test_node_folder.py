@@ -2,7 +2,6 @@
 
 import io
 import json
-import os
 import pathlib
 import shutil
 
@@ -12,6 +11,7 @@ import pytest
 from coordinator.host import error_count
 from nodeagent.main import clean
 from nodeagent.roles.programs import program_files
+from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.workers import node_folder
 from tiercast import errors
 from tiercast.common import settings
@@ -39,8 +39,8 @@ def old_node(root: pathlib.Path, *roles: str) -> pathlib.Path:
 
 def test_data_in_the_folder_of_a_node_moves_to_the_role_and_the_rest_goes(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
-    node_folder.migrate_legacy_data(directory, state)
-    node_folder.migrate_legacy_data(directory, state)
+    program_data.migrate(directory, state)
+    program_data.migrate(directory, state)
     assert (state / "redis" / "dump.rdb").read_text(encoding="utf-8") == "keys"
     assert (state / "redis" / "appendonly" / "1.aof").read_text(encoding="utf-8") == "more keys"
     node_folder.remove(directory)
@@ -53,7 +53,7 @@ def test_data_in_the_folder_of_a_node_moves_to_the_role_and_the_rest_goes(tmp_pa
 
 def test_programs_that_shared_a_folder_go_on_sharing(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis", "web"), tmp_path / "state"
-    node_folder.migrate_legacy_data(directory, state)
+    program_data.migrate(directory, state)
     assert (state / "web" / "dump.rdb").read_text(encoding="utf-8") == "keys"
     assert (state / "redis" / "dump.rdb").samefile(state / "web" / "dump.rdb")
 
@@ -62,7 +62,7 @@ def test_data_is_never_put_over_data(tmp_path: pathlib.Path) -> None:
     directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
     (state / "redis").mkdir(parents=True)
     (state / "redis" / "dump.rdb").write_text("newer keys", encoding="utf-8")
-    node_folder.migrate_legacy_data(directory, state)
+    program_data.migrate(directory, state)
     found = {path.read_text(encoding="utf-8") for path in (state / "redis").glob("dump.rdb*")}
     assert found == {"keys", "newer keys"}
 
@@ -80,40 +80,9 @@ def run_by_released(directory: pathlib.Path, role: str, data: str, files: dict[s
     (directory / "temp.rdb").rename(directory / "dump.rdb")
 
 
-def test_a_program_finds_its_newest_data_after_every_downgrade_and_upgrade(tmp_path: pathlib.Path) -> None:
-    directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
-    for turn in range(3):
-        node_folder.migrate_legacy_data(directory, state)
-        files = program_files.Files(state / "redis", "redis")
-        wanted = {"redis.conf": program_files.FileSpec(b"port %d" % turn)}
-        files.stage(wanted)
-        files.swap(wanted)
-        (state / "redis" / "users").write_text(f"made by this version {turn}", encoding="utf-8")
-        node_folder.create_downgrade_links(tmp_path / "nodes", state)
-        assert (directory / "users").read_text(encoding="utf-8") == f"made by this version {turn}"
-        run_by_released(directory, "redis", f"released {turn}", {"redis.conf": "port 6379"})
-        node_folder.migrate_legacy_data(directory, state)
-        assert (state / "redis" / "dump.rdb").read_text(encoding="utf-8") == f"released {turn}"
-        assert [path.name for path in files.directory.iterdir()] == ["redis.conf"]
-        assert files.directory.joinpath("redis.conf").read_text(encoding="utf-8") == "port 6379"
-    assert sorted(path.name for path in (state / "redis" / "files").iterdir()) == [".redis.json", "redis"]
-    files.stage({})
-    files.swap({})
-    assert list(files.directory.iterdir()) == []
-
-
-def test_links_to_what_is_gone_go_too(tmp_path: pathlib.Path) -> None:
-    directory, state = old_node(tmp_path, "redis"), tmp_path / "state"
-    node_folder.migrate_legacy_data(directory, state)
-    (state / "redis" / "dump.rdb").unlink()
-    node_folder.create_downgrade_links(tmp_path / "nodes", state)
-    assert not os.path.lexists(directory / "dump.rdb")
-    assert (directory / "appendonly" / "1.aof").exists()
-
-
 def test_what_is_of_no_known_program_stays_in_the_folder(tmp_path: pathlib.Path) -> None:
     directory = old_node(tmp_path)
-    node_folder.migrate_legacy_data(directory, tmp_path / "state")
+    program_data.migrate(directory, tmp_path / "state")
     node_folder.remove(directory)
     assert sorted(path.name for path in directory.iterdir()) == ["appendonly", "dump.rdb"]
 
@@ -122,7 +91,7 @@ def test_a_person_removes_the_data_of_one_role_that_has_gone(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     layout = settings.ServerDirectoryLayout(tmp_path)
-    node_folder.migrate_legacy_data(old_node(tmp_path, "redis"), layout.state)
+    program_data.migrate(old_node(tmp_path, "redis"), layout.state)
     (layout.state / "mic1").mkdir()
     status = json.dumps({"nodes": [{"node": "web+db@10.0.0.1", "roles": [{"role": "web"}]}]}).encode()
     assert clean.running_roles(status) == {"web", "db"}
@@ -144,10 +113,10 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
     directory, state = tmp_path / "nodes" / "web@1", tmp_path / "state"
     (directory / "files" / "web").mkdir(parents=True)
     (directory / "data").write_text("1")
-    node_folder.migrate_legacy_data(directory, state)
+    program_data.migrate(directory, state)
     (directory / "data").write_text("2")  # by the version before
     (directory / "files" / "web").mkdir(parents=True)
-    node_folder.migrate_legacy_data(directory, state)
+    program_data.migrate(directory, state)
     assert (state / "web" / "data").read_text() == "2"
     assert not (state / "web" / "data.2").exists()
     node_folder.remove(directory)
@@ -158,7 +127,7 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
 def shared_node(root):
     """Two programs of one node, after their files were moved as 0.2.0 moved them: all into the folder of `api`."""
     layout = settings.ServerDirectoryLayout(root)
-    node_folder.migrate_legacy_data(old_node(root, "api", "db", "web"), layout.state)
+    program_data.migrate(old_node(root, "api", "db", "web"), layout.state)
     assert not (layout.state / "api" / "dump.rdb").is_symlink()
     return layout
 
@@ -182,7 +151,7 @@ def test_shared_data_is_deleted_only_with_its_last_user(tmp_path):
 
 def test_shared_data_leaves_the_folder_of_a_removed_role_when_its_neighbour_starts(tmp_path):
     layout = shared_node(tmp_path)
-    node_folder.prepare(tmp_path / "nodes" / "db@10.0.0.1", layout.state, ["db"], [], {"db"})
+    program_data.prepare(layout.nodes, layout.state, ["db"], {"db"})
     assert data_of(layout, "api") == ["keys", "more keys"]
     shutil.rmtree(layout.state / "api")
     assert data_of(layout, "db") == data_of(layout, "web") == ["keys", "more keys"]
@@ -202,22 +171,6 @@ def test_a_folder_that_a_running_role_refers_to_is_not_deleted(tmp_path, use):
     with pytest.raises(errors.InUseError):
         clean.delete_removed_role_data(layout, "api", frozenset({"db"}), sure=True)
     assert not (layout.state / "api" / "dump.rdb").is_symlink()
-
-
-def test_in_the_compatibility_mode_shared_data_stays_in_place_until_the_node_changes(tmp_path):
-    directory, layout = old_node(tmp_path, "api", "db"), settings.ServerDirectoryLayout(tmp_path)
-    both = ["api", "db"]
-    node_folder.prepare(directory, layout.state, both, both, both)
-    assert not (directory / "dump.rdb").is_symlink()
-    three, larger = [*both, "web"], layout.nodes / "api+db+web@10.0.0.1"
-    larger.mkdir()
-    node_folder.prepare(larger, layout.state, three, three, three)
-    assert (larger / "dump.rdb").read_text() == "keys"
-    (larger / "new").write_text("newer keys")
-    (larger / "new").replace(larger / "dump.rdb")
-    node_folder.remove(larger)
-    assert not larger.exists()
-    assert [data_of(layout, role)[0] for role in three] == ["newer keys"] * 3
 
 
 def test_the_count_of_connection_errors_does_not_keep_the_folder_of_a_removed_worker(tmp_path):

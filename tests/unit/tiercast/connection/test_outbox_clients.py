@@ -5,12 +5,10 @@ import json
 import socket
 import threading
 import time
-import types
 
 import pytest
 
 from nodeagent.servershell.local import restart_notice
-from nodeagent.servershell.upgrades import compatibility_mode
 from tiercast.common import settings
 from tiercast.connection import taking
 from tiercast.connection.portable import agent, exceptions, runtimes
@@ -105,16 +103,10 @@ def test_a_sender_waits_only_for_a_restarting_agent_or_on_request(
     assert sum(pauses_s) == pytest.approx(expected_s, abs=0.2)
 
 
-@pytest.mark.parametrize(("is_on", "expected_s"), [(True, [0, 30, 30]), (False, [0, 0, 0])])
-def test_an_entry_with_an_id_waits_for_a_stopped_agent_in_mode_0_6_commands(
-    tmp_path_factory, monkeypatch, is_on, expected_s
-):
+def test_an_entry_does_not_wait_for_a_stopped_agent(tmp_path_factory, monkeypatch):
     layout, pauses_s = settings.ServerDirectoryLayout(tmp_path_factory.mktemp("server")), []
     monkeypatch.setattr(time, "sleep", pauses_s.append)
     monkeypatch.setattr(time, "monotonic", lambda: sum(pauses_s))
-    for published in (True, is_on):
-        target = types.SimpleNamespace(commands_0_6=published, published_mode="")
-        compatibility_mode.CompatibilityMode(layout, types.SimpleNamespace(target=target))
     sending, waited_s = agent.Sending(runtimes.BLOCKING, str(layout.keys_socket), 0.0, agent.DEFAULT_RETRY_S), []
     for call in (sending.send("s/", "a"), sending.send("s/", "a", "1"), sending.send_many("s/", {"2": "a"})):
         with pytest.raises(exceptions.UnreachableError) as caught:
@@ -122,7 +114,7 @@ def test_an_entry_with_an_id_waits_for_a_stopped_agent_in_mode_0_6_commands(
         assert "--retry" in caught.value.hint
         waited_s.append(sum(pauses_s))
         pauses_s.clear()
-    assert waited_s == pytest.approx(expected_s, abs=0.2)
+    assert waited_s == pytest.approx([0, 0, 0], abs=0.2)
 
 
 @pytest.mark.parametrize("follow", [False, True])

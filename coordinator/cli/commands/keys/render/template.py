@@ -45,7 +45,7 @@ def render(
     `TemplateError`.
     """
     data = functions.Functions(reader, environment or {}, key_prefix)
-    rendering = template_warnings.Rendering(False, lambda: None, rejects_wrong_numbers=True)
+    rendering = template_warnings.Rendering(rejects_wrong_numbers=True)
     try:
         result = contextvars.copy_context().run(_render, name, text, data.names(), rendering)
     except (*template_errors.FAILURES, sandbox.LimitExceededError) as error:

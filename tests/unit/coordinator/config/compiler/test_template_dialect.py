@@ -5,8 +5,7 @@ import re
 
 import pytest
 
-from coordinator.config import expansion, reading
-from coordinator.config.compiler import running
+from coordinator.config import expansion
 from tests.support.source_documents import TEXT, check_text
 
 DB = "{% set db = roles(like='pg') | first %}"
@@ -184,22 +183,6 @@ def test_an_expression_that_may_be_wrong_causes_a_warning_about_its_line(express
 
 
 @pytest.mark.parametrize(
-    ("template", "text"),
-    [
-        ("a {% if true %}b{% endif %}\nc", "a bc"),
-        ("{{ fee * 2 }} {{ 2.50 }}", "1.501.50 2.5"),
-        ("{{ debug | string }} {{ debug }}", "False false"),
-        ("{{ site.name }} {{ vars.site.name }}", "b002 Acme"),
-    ],
-)
-def test_mode_0_3_keeps_the_results_of_that_release(template, text):
-    source = [reading.Source("a.yaml", document(template, VARIABLES).encode())]
-    old, new = (reading.read(source, running.RunningSystem(is_mode_0_3=mode)) for mode in (True, False))
-    assert file_of(old) == text != file_of(new)
-    assert new.uses_defaults, "a client must ask the system for its mode"
-
-
-@pytest.mark.parametrize(
     ("expression", "text"),
     [
         ("'%s:%04d' | format(db.address, 80)", "{address:b002-pg}:0080"),
@@ -261,30 +244,18 @@ def test_a_string_method_counts_towards_the_limit_of_steps():
 
 
 @pytest.mark.parametrize(
-    ("expression", "variables", "old", "new"),
-    [
-        ("a | tojson", {"a": "+49"}, '"+49"', "49"),
-        ("a | tojson", {"a": "+0"}, '"+0"', "0"),
-        ("[a] | tojson", {"a": "+999999"}, '["+999999"]', "[999999]"),
-        ("a == b", {"a": "2.2", "b": "2.20"}, "false", "true"),
-        ("a in [b]", {"a": "7.500", "b": "7.50"}, "false", "true"),
-        ("[a, b] | unique | list | length", {"a": "1.50", "b": "1.5"}, "2", "1"),
-    ],
+    ("expression", "value", "text", "number"),
+    [("a | tojson", "+49", '"+49"', "49"), ("[a] | tojson", "+999999", '["+999999"]', "[999999]")],
 )
-def test_a_number_on_which_releases_differ_follows_the_mode_until_a_suggested_line_is_written(
-    expression, variables, old, new
+def test_a_number_that_loses_its_plus_sign_causes_a_warning_with_the_lines_that_settle_it(
+    expression, value, text, number
 ):
-    def read(values, *, is_mode_0_5):
-        text = document("{{ " + expression + " }}", "{" + ", ".join(map(": ".join, values.items())) + "}")
-        return reading.read([reading.Source("a.yaml", text.encode())], running.RunningSystem(is_mode_0_5=is_mode_0_5))
-
-    for is_mode_0_5 in (True, False):
-        result = read(variables, is_mode_0_5=is_mode_0_5)
-        (warning,) = result.findings
-        assert (file_of(result), warning.severity) == (old if is_mode_0_5 else new, "warning")
-        for advice, expected in zip(warning.hint.split(";"), (old, new), strict=True):
-            settled = read(variables | dict(re.findall(r"`(\w): (.*?)`", advice)), is_mode_0_5=is_mode_0_5)
-            assert (file_of(settled), settled.findings) == (expected, ())
+    result = checked("{{ " + expression + " }}", f"{{a: {value}}}")
+    (warning,) = result.findings
+    assert (file_of(result), warning.severity) == (number, "warning")
+    for written, expected in zip(re.findall(r"`a: (.*?)`", warning.hint), (text, number), strict=True):
+        settled = checked("{{ " + expression + " }}", f"{{a: {written}}}")
+        assert (file_of(settled), settled.findings) == (expected, ())
 
 
 def test_the_warning_about_a_plus_sign_names_the_item_of_a_list():

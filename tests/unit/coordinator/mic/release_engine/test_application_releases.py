@@ -11,7 +11,7 @@ from coordinator.mic.rollout.tracks import composition
 from coordinator.mic.state.rollout_record import Policy, Record
 from tests.support import secret_world, two_teams
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, PROGRAMS, settings, source
-from tiercast.api import base, compatibility, secrets, stages
+from tiercast.api import base, secrets, stages
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -138,19 +138,6 @@ async def test_a_rollback_of_one_application_names_only_the_revisions_that_it_un
     note = response["forecast"]["notes"][0]["message"]
     assert note.startswith("undoes the changes to signs in revision 3 ")
     assert "shop 2" not in note
-
-
-async def test_in_mode_0_6_commands_an_abort_of_an_application_undoes_a_release_that_an_offline_branch_owes():
-    teams = await teams_with(settings(shop=STAGED))
-    teams.servers["south-a"].is_online = False
-    teams.tree.leave(teams.servers["south-a"].id)
-    await teams.change(source("2", "1", settings(shop=STAGED)), 120)
-    code, problem = await teams.steer("abort", application="shop")
-    assert (code, "--revision" in problem["hint"], teams.versions("shop")) == ("conflict", True, "2 1")
-    await teams.answer(Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=True, release="0.6-commands"))
-    assert (await teams.steer("abort", application="shop"))[0] == ""
-    await teams.run(60)
-    assert teams.versions("shop") == "1 1"
 
 
 async def test_the_history_says_where_a_passed_release_continues_and_what_an_abort_has_undone():

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from coordinator.config import expansion
-from coordinator.mic.migration import merging
+from coordinator.mic.old_data import migrations as old_migrations
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, rollout_store
 from coordinator.store import commands
@@ -139,7 +139,7 @@ async def test_a_migration_follows_a_rename_when_it_adopts_the_change_of_an_olde
     )
     async with ctx.write_lock:
         await ctx.commit(context.Change(writes, msgspec.structs.replace(ctx.state, latest_rollout=unmerged)))
-    await merging.adopt_older_changes(ctx)
+    await old_migrations.adopt_older_changes(ctx)
     adopted = ctx.state.latest_rollout.documents
     assert command_of(adopted.base) == command_of(adopted.goal) == ["signs", "1", NORTH]
 

@@ -175,8 +175,6 @@ def test_the_kind_decides_what_happens_to_waiting_changes(kind, options, restart
             (maintenance_windows.PER_SITE, "document"),
         ),
         (Kind.APPLY, WRITTEN, Situation(site_windows=frozenset({NIGHT})), {}, "window", (NIGHT, "document")),
-        (Kind.APPLY, None, Situation(is_mode_0_2=True), {}, "keep_per", ("system", "default")),
-        (Kind.APPLY, {"stages": (1,)}, Situation(is_mode_0_2=True), {"confirm_s": 9.0}, "stages", ((), "kind")),
     ],
 )
 def test_the_state_of_the_system_supplies_some_values(kind, section, situation, options, name, setting):
