@@ -110,7 +110,7 @@ class Server:
         for client in list(self.sessions):
             client.ask_to_reconnect()
 
-    def list_asked_clients(self) -> list[api_clients.Client]:
+    def list_pending_clients(self) -> list[api_clients.Client]:
         """Return the clients that have been asked to connect again, and have not done so."""
         calls = (client.call() for client in self.sessions if client.must_reconnect)
         return [api_clients.Client(call.source, tokens.public_id(call.token) or "") for call in calls]

@@ -26,7 +26,7 @@ class DirectService:
     def __init__(self) -> None:
         self.list_endpoints: Callable[[], tuple[kv_types.Endpoint, ...]] = tuple
         self.ask_to_reconnect: Callable[[], None] = lambda: None
-        self.list_asked_clients: Callable[[], list[api_clients.Client]] = list
+        self.list_pending_clients: Callable[[], list[api_clients.Client]] = list
         self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
         """The number of finished requests for each operation and error code."""
 

@@ -35,7 +35,7 @@ class Handover:
     def __init__(self, record: rollout_record.Record) -> None:
         self._position = _position(record)
         self._started_at = self._in_use_at = math.inf
-        self._was_paused = self._has_asked_direct_clients = False
+        self._was_paused = self._has_notified_direct_clients = False
 
     def is_for(self, record: rollout_record.Record) -> bool:
         return self._position == _position(record)
@@ -105,10 +105,10 @@ class Handover:
                 cause = "runs an older version" if is_older else "does not respond"
                 unknown.append(f"any clients of {endpoint.role} on {endpoint.server}, which {cause}")
         direct = ctx.component(streams.DirectService)
-        if not unknown and not self._has_asked_direct_clients:
-            self._has_asked_direct_clients = True
+        if not unknown and not self._has_notified_direct_clients:
+            self._has_notified_direct_clients = True
             direct.ask_to_reconnect()
-        clients.update(direct.list_asked_clients())
+        clients.update(direct.list_pending_clients())
         return [*unknown, *[await _describe(ctx, client) for client in sorted(clients)[: api_clients.LISTED]]]
 
 

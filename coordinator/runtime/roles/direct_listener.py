@@ -37,7 +37,7 @@ def create(served: service.Mic, context: role.Context, port: int) -> server.Serv
     handler = server.Server(leader.Leader(served), _tls(context, own_endpoints, lambda: ctx.deps.authority))
     direct = ctx.component(streams.DirectService)
     direct.list_endpoints, direct.ask_to_reconnect = list_endpoints, handler.ask_to_reconnect
-    direct.list_asked_clients = handler.list_asked_clients
+    direct.list_pending_clients = handler.list_pending_clients
     ctx.component(limit_usage.Ports).meters[limit_usage.DIRECT_PORT] = handler.measure
     return handler
 

@@ -141,8 +141,11 @@ def test_tiercasts_own_clients_follow_the_move_without_a_pause(system):
     system.programs["lock"].communicate(b"\n")
     assert system.programs["lock"].returncode == 0, system.log("lock").read_text()
     assert "shop/lock" not in system.must("kv", "get", "shop/", "--prefix")
-    system.must("freeze", "--until", "1h", "-m", "stocktaking")
-    conditions.until(lambda: "stocktaking" in system.log("events").read_text(), "the event arrives", WAIT_S)
+    document = json.loads((system.world.root / "system.json").read_text()) | {"keys": {"publish": ["flags/"]}}
+    (system.world.root / "system.json").write_text(json.dumps(document))
+    system.must("apply", "system.json", "--yes")
+    events = system.log("events").read_text
+    conditions.until(lambda: "revision 5" in events(), lambda: f"the event arrives: {events()}", WAIT_S)
 
 
 def test_the_move_pauses_for_the_clients_that_remain_and_one_command_continues_it(system):
