@@ -39,7 +39,7 @@ from coordinator.mic.remote import sessions as remote_sessions
 from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
 from coordinator.mic.rollout.actions import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
-from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
+from coordinator.mic.servers import enroll, public_keys, rotate_keys, ws_certificate
 from coordinator.mic.settings import site_controller
 from coordinator.mic.settings.staged import controller as staged_controller
 from coordinator.mic.state import leadership
@@ -122,6 +122,7 @@ CONTROLLERS = (
     controllers.Controller("jobs", collector.reconcile),
     controllers.Controller("exec", remote_sessions.run, needs_writable=False),
     controllers.Controller("machines", machines.reconcile),
+    controllers.Controller("public keys", public_keys.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("lease clock", lease_upkeep.keep_time),
