@@ -149,7 +149,6 @@ def document_for(system):
     branch["roles"]["relay"]["params"]["etcd_tokens"] = [
         token["id"] for token in tokens if token["name"] in {"app", "narrow"}
     ]
-    branch["roles"]["relay"]["params"]["etcd_scopes"] = True
     reader = {"command": ["/usr/bin/python3", "-c", READER], "user": "nobody", "keys": ["flags/"]}
     branch["roles"]["reader"] = {"type": "process", "params": reader}
     branch["structure"]["b"].append("reader")
