@@ -230,10 +230,9 @@ class InstanceData:
             self._state
         )
 
-    def size_bytes(self, *, is_exact: bool) -> int:
-        """Return the size of the program's files. Unless `is_exact` is set, only the first file is counted."""
-        sizes = (status.st_size for _path, status in self.scan())
-        return sum(sizes) if is_exact else next(sizes, 0)
+    def size_bytes(self) -> int:
+        """Return the size of the program's first file, which shows whether it has any."""
+        return next((status.st_size for _path, status in self.scan()), 0)
 
     def _is_emptied(self, marked: MarkerFile) -> bool:
         if self._data_directory:

@@ -114,7 +114,7 @@ def record_success(server):
 
 def mark(server):
     data = instance_data.InstanceData(server.state, "", str(server.state / "data"))
-    assert data.size_bytes(is_exact=True) in {0, len(SECRET)}  # anybody can see the size of a hard link
+    assert data.size_bytes() in {0, len(SECRET)}  # anybody can see the size of a hard link
     data.note_start()
     data.restore_marker_copy()
     data.mark(MARKER)
@@ -281,7 +281,7 @@ def test_a_program_may_link_its_data_directory_to_a_folder_of_its_own(server):
     (server.state / "data").symlink_to(disk)
     data = instance_data.InstanceData(server.state, "", str(server.state / "data"))
     data.mark(MARKER)
-    assert (data.marker(), data.size_bytes(is_exact=True)) == (MARKER, 5)
+    assert (data.marker(), data.size_bytes()) == (MARKER, 5)
 
 
 def test_a_folder_that_is_replaced_after_it_was_opened_redirects_nothing(server):

@@ -119,7 +119,7 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     unchecked: bool = False
     """Whether the role has no `synced` command."""
     size_bytes: int = 0
-    """The size of the program's files. Unless `unchecked` is set, the value only shows whether there are any."""
+    """A positive number if the program has files."""
     setback_s: float = 0.0
     """How far the files of a stopped instance have gone back in time. Infinity means that the data is certainly
     outdated.
@@ -131,7 +131,7 @@ class InstanceReport(msgspec.Struct, frozen=True, array_like=True):
     is_home: bool = False
     """Whether the running revision places the role on this server, rather than only its `standby_on` instance."""
     declares_data: bool = True
-    """Whether the role's parameters say that the program keeps data."""
+    """Unused. The field keeps its position in the array."""
 
     @property
     def is_synced(self) -> bool:

@@ -201,7 +201,7 @@ class ModeController:
         can be detected.
         """
         data, params = self._data(), self._control.now().params
-        if params.position is None and params.data_directory is None and data.size_bytes(is_exact=False):
+        if params.position is None and params.data_directory is None and data.size_bytes():
             return 0.0
         return self._files.regression_s(data, is_data_only=params.data_directory is not None)
 
@@ -594,8 +594,6 @@ class ModeController:
 
     async def _check_synced(self) -> None:
         params, is_standby = self._control.now().params, self.current_mode.mode is Mode.STANDBY
-        # Without `synced`, the position is the best evidence that a standby has received anything.
-        is_unchecked = is_standby and params.synced is None
         if is_standby:
             self._detail = (
                 "" if params.synced is None else (await self._run(params.synced, self._control.run_synced))[0]
@@ -606,7 +604,7 @@ class ModeController:
             )
         if self.current_mode == STOPPED and self._has_suspect_data():
             await self.detect_data_regression()
-        elif not self._tracker.in_handover and not is_unchecked:
+        elif not self._tracker.in_handover:
             self._position = mode_tracker.UNKNOWN_POSITION
         elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
             await self._measure_position(params.position)

@@ -60,7 +60,6 @@ class DataSettings(msgspec.Struct, frozen=True):
     """Whether a folder that has contained data should still do so."""
     is_plain: bool = False
     """Whether the role runs without `standby`, in which case the program reports no state."""
-    declares_data: bool = True
 
 
 def data_settings(placed: expansion.PlacedRole | None, *, expects_files: bool) -> DataSettings:
@@ -75,7 +74,6 @@ def data_settings(placed: expansion.PlacedRole | None, *, expects_files: bool) -
         not params.get("synced"),
         expects_files,
         "standby" not in params,
-        standby.declares_data(params),
     )
 
 
@@ -203,12 +201,12 @@ def instance_state(
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
     # A stateful program has data even if that data is in a place that the document does not name.
     size_bytes = max(
-        data.size_bytes(is_exact=kept.is_unchecked),
+        data.size_bytes(),
         int(kept.is_stateful and report.was_active and is_running),
     )
     report = replace(
         report, marker=data.marker(is_running=is_running), has_run=has_run, unchecked=kept.is_unchecked,
-        size_bytes=size_bytes, declares_data=kept.declares_data,
+        size_bytes=size_bytes,
     )  # fmt: skip
     # Some programs must find their data directory empty when they first start.
     is_early = bool(kept.data_directory) and report.starting and not (report.marker and report.marker.id)
