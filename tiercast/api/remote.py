@@ -16,7 +16,7 @@ _Offset = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
 
 class _Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """The base class of the requests. Defaults are omitted, so that an older coordinator rejects only what it lacks."""
+    """The base class of the requests. Defaults are omitted."""
 
 
 class Select(_Request, frozen=True, kw_only=True):

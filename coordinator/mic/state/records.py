@@ -157,7 +157,7 @@ class Cohort(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LegacyStagedRollout(msgspec.Struct, frozen=True, array_like=True):
-    """The most recent staged rollout, as release 0.2.0 stores it."""
+    """The summary of the most recent staged rollout."""
 
     version: names.Version
     """The prepared revision."""
@@ -188,7 +188,7 @@ class LegacyStagedRollout(msgspec.Struct, frozen=True, array_like=True):
 
 
 class UnconfirmedRevision(msgspec.Struct, frozen=True, array_like=True):
-    """The most recent revision that needed a confirmation, as release 0.2.0 stores it."""
+    """The summary of the most recent revision that needed a confirmation."""
 
     version: names.Version
     previous: names.Version
@@ -204,7 +204,7 @@ class UnconfirmedRevision(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LegacyMigration(msgspec.Struct, frozen=True, array_like=True):
-    """The most recent migration, as release 0.2.0 stores it. `rollout_record` describes the fields."""
+    """The summary of the most recent migration. `rollout_record` describes the fields."""
 
     id: str
     author: str
@@ -334,9 +334,7 @@ class UserLease(msgspec.Struct, frozen=True, array_like=True):
     be allowed to delete the lease's keys.
     """
     key_writer: str = ""
-    """For a key lease, the account whose put has created it. `holder` is then empty, so that a coordinator before 0.8.0
-    does not count the lease against that account either.
-    """
+    """For a key lease, the account whose put has created it. `holder` is then empty."""
     renewed: LeaseTime = LeaseTime()
     """When the lease was granted or, if it is a long one, last renewed. Releases before 0.8.0 omit the field."""
     renewed_wall: float = 0.0

@@ -475,7 +475,7 @@ class Transaction:
         self._hold_halted_release_servers()
 
     def update_legacy_summaries(self, record: rollout_record.Record) -> None:
-        """Update the rollout summaries that coordinators of release 0.2.0 read, without storing the rollout
+        """Update the rollout summaries, without storing the rollout
         record itself.
         """
         latest = self.state.latest_rollout
