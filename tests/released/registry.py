@@ -82,7 +82,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import format_number
+from coordinator.support import format_number, key_lines
 from coordinator.trust import (
     authority,
     certificate_renewal,
@@ -351,6 +351,7 @@ _JSON: dict[str, Any] = {
     "saved heartbeats": tuple[bytes, ...],
     "saved plan": plan_file.SavedPlan,
     "line of exported keys": kv_copy.Line,
+    "line of an exported folder": key_lines.Folder,
     "contexts": contexts.Contexts,
     "node": spec.Spec,
     "process": effects.ProcessId,

@@ -48,7 +48,7 @@ def test_a_local_write_needs_a_value(tmp_path, verb):
     assert (done.exit, "no value was given" in done.stderr) == (64, True)
 
 
-async def test_an_empty_value_and_all_keys_can_be_asked_for(world):
+async def test_an_empty_value_and_all_keys_can_be_given_explicitly(world):
     assert (await world.tiercast("kv", "put", "flags/a", "")).exit == 0
     assert await world.values() == {"a": ""}
     assert (await world.tiercast("kv", "del", "/kv/", "--prefix", "--yes")).out == "1\n"

@@ -43,11 +43,11 @@ async def test_each_site_has_its_values_after_an_import_and_never_the_base(expor
     monkeypatch.setattr(limits, "KV_TXN_OPERATIONS", at_once + 1)
     seen = []
 
-    async def look():
+    async def record():
         seen.append(await world.at("b2"))
 
     exported = exported.replace('"tills":"6"', '"tax":"6"')
-    done = await run_import(world, exported, before_write=look)
+    done = await run_import(world, exported, before_write=record)
     assert (done.exit, done.stderr.splitlines()[-1]) == (0, "3 keys and 1 owned folder written")
     assert (await world.at("b3"), await world.at("b2")) == (FRENCH, {"tax": "6", "tills": "2"})
     assert not any("banner" in values for values in seen)
