@@ -49,11 +49,6 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A document that a site has kept from before a recovery. It replaces `source`, and keeps its versions of
     secrets and artifacts even if the store has lost them.
     """
-    is_rollback: bool = False
-    prepare_only: bool = False
-    """These two fields follow `kind`. Programs for releases before 0.5.0 set them instead of `kind`."""
-    has_keep: bool = False
-    """Accepted for the same programs, and not used. `options.keep` is None unless the request sets it."""
     application: str = ""
     """The application whose section the request names."""
     applications: tuple[str, ...] = ()
@@ -73,12 +68,13 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     is_repair: bool = False
     """Whether `--urgent` makes the change in one step although it moves the store; see `repairs`."""
 
-    def __post_init__(self) -> None:
-        kinds = {"is_rollback": policies.Kind.ROLLBACK, "prepare_only": policies.Kind.PREPARE}
-        for field, kind in kinds.items():
-            if self.kind is policies.Kind.APPLY and getattr(self, field):
-                msgspec.structs.force_setattr(self, "kind", kind)
-            msgspec.structs.force_setattr(self, field, self.kind is kind)
+    @property
+    def is_rollback(self) -> bool:
+        return self.kind is policies.Kind.ROLLBACK
+
+    @property
+    def prepare_only(self) -> bool:
+        return self.kind is policies.Kind.PREPARE
 
     @property
     def repairs_now(self) -> bool:
