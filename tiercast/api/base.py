@@ -207,7 +207,7 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     application: str = ""
     """Restore only this application's section."""
     withdraw_staged: bool | msgspec.UnsetType = msgspec.UNSET
-    """Withdraw the application's staged release if `to` has the active section; see `HistoryView.back_from_staged`."""
+    """Withdraw the staged release if `to` has the active document or section; see `HistoryView.back_from_staged`."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -658,7 +658,9 @@ class HistoryView(msgspec.Struct, frozen=True):
     """The revision that undoes the last active change, or 0 if there is none."""
     index: int = 0
     back_from_staged: int | msgspec.UnsetType = msgspec.UNSET
-    """If the application's last release is still staged, the revision that stays when a rollback withdraws it."""
+    """If the last release is still staged, the revision that stays when a rollback withdraws it. Without an
+    application, that applies only to a release that has stopped after a failure.
+    """
 
 
 class Show(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -16,7 +16,7 @@ from coordinator.mic.request import rollout_history
 from coordinator.mic.restarts import pending, rotations
 from coordinator.mic.rollout import starting
 from coordinator.mic.rollout.actions import controller
-from coordinator.mic.rollout.planning import policy_inputs, strategy
+from coordinator.mic.rollout.planning import strategy
 from coordinator.mic.rollout.reports import running_versions
 from coordinator.mic.rollout.rules import decide, policy
 from coordinator.propagation import expected, needs, role_states
@@ -189,7 +189,11 @@ def returning_branch_ignores_keep():
 
 @bug("branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback")
 def undo_restarts_all_replicas():
-    replace(policy_inputs, "undone_keep", returning(objects.MinReadyReplicas()))
+    alter(
+        policy,
+        "resolve",
+        lambda own, kind, *_given: msgspec.structs.replace(own, keep=0) if kind in policy.UNDOS else own,
+    )
     replace(restarts, "overdue_conditions", returning(None))
 
 

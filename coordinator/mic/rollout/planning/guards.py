@@ -34,7 +34,7 @@ _WINDOW_CHECKS = (windows.check_can_wait, windows.check_system_wide)
 _NEXT_COMMAND = {
     rollout_record.State.RUNNING: "wait for the rollout to end (see `tiercast rollout`)",
     rollout_record.State.PAUSED: "continue the rollout with `tiercast rollout resume`",
-    rollout_record.State.STOPPED: "fix the failure and run `tiercast rollout retry`",
+    rollout_record.State.STOPPED: "correct the failed roles in the document, continue with `tiercast rollout retry`",
 }
 
 
@@ -174,7 +174,7 @@ def _check_withdrawal_is_intended(ctx: context.RequestContext, proposal: request
         return
     if options.is_given:
         raise rollout_conflict_error(record, ", and a rollback can withdraw it only immediately")
-    if ctx.track == tracks.JOINT:
+    if ctx.track == tracks.JOINT and proposal.request.application:
         error = rollout_conflict_error(record, ", and it is the release that a rollback would undo")
         error.hint = scope_hint_to_release(
             "to undo it, run `tiercast rollout abort` or add `--replace`; "
