@@ -19,7 +19,6 @@ SERVICE_ONLY = (
     *("standby", "synced", "promote", "standby_on", "lease", "voters", "data_directory"),
 )
 """The parameters of `process` that only make sense for a program that keeps running."""
-_DEFAULTS = process_params.ProcessParams(command=("true",))
 
 
 class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -95,8 +94,9 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
+        defaults = process_params.ProcessParams(command=("true",))  # `ready` depends on the server
         for name in SERVICE_ONLY:
-            if getattr(self, name) != getattr(_DEFAULTS, name):
+            if getattr(self, name) != getattr(defaults, name):
                 raise ValueError(
                     f"the parameter {name} does not apply to a job; remove it, or use the role type process"
                 )

@@ -6,6 +6,7 @@ import pytest
 from coordinator import role
 from nodeagent.basedrole import events
 from nodeagent.roles import process_params
+from nodeagent.roles.jobs import params as job_params
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, configured, wanted
 from tiercast.common import limits, settings
 
@@ -90,3 +91,9 @@ def test_only_development_servers_watch_a_program_briefly(monkeypatch, quick, af
 def test_the_start_timeout_does_not_end_before_the_time_of_after(after, limit_s):
     params = msgspec.convert({"command": ["shop"], "ready": {"after": after}}, process_params.ProcessParams)
     assert process_params.ready_timeout_s(params) == limit_s
+
+
+@pytest.mark.parametrize("quick", ["", "1"])
+def test_a_job_is_valid_with_either_default_of_ready(monkeypatch, quick):
+    monkeypatch.setenv(settings.QUICK_READINESS, quick)
+    assert msgspec.convert({"command": ["report"], "schedule": "0 3 * * *"}, job_params.JobParams).command
