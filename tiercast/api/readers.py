@@ -211,7 +211,7 @@ class Readers(msgspec.Struct, frozen=True, kw_only=True):
     offline_sites: tuple[str, ...] = ()
     """The sites whose servers are all in `offline_servers`."""
     outdated_servers: tuple[str, ...] = ()
-    """The servers whose agent is too old to receive reports."""
+    """Reserved, and always empty."""
     base: int = 0
     """The clients of the coordinator at a site with its own values. They read the base, and count in no other state."""
     invalid_sites: dict[str, tuple[site_values.InvalidSites, ...]] = {}

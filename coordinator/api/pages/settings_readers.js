@@ -39,7 +39,7 @@ function servers({ confirmed, waiting, offline }) {
 
 export function unknownServers(listed) {
   const unknown = (names = [], cause) => note(names.length > 0 && `Unknown on ${listing(names)} (${cause})`, "warn");
-  return [unknown(listed.waiting_servers, "no response"), unknown(listed.offline_servers, "offline"), unknown(listed.outdated_servers, "old server agent")];
+  return [unknown(listed.waiting_servers, "no response"), unknown(listed.offline_servers, "offline")];
 }
 
 // Counts the sites whose values a running change alters. An offline site may not have received the change.

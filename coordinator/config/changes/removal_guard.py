@@ -27,7 +27,7 @@ NO_SITE = -2
 system.
 """
 UNGUARDED = -3
-"""The limit on removals that allows any change. Release 0.2.0 treats this value like `UNSAID`."""
+"""The limit on removals that allows any change."""
 
 
 class Removals(msgspec.Struct, frozen=True):

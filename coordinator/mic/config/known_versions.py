@@ -18,13 +18,6 @@ from tiercast.common import wording
 outdated_servers = installed_versions.outdated_servers
 
 
-def servers_lacking(
-    ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
-) -> list[names.ServerName]:
-    """Return the servers, connected or not, on which a component is too old for `servers` to use a feature."""
-    return versions.outdated_servers(feature, servers, ctx.state.expanded, outdated_servers(ctx))
-
-
 def require_feature_support(
     ctx: context.RequestContext,
     feature: features.Feature,

@@ -35,7 +35,7 @@ async def find_obstacles(
     protocol = min(features.RELEASES)
     obstacles = [
         *_unfinished_work_obstacles(ctx),
-        *[one async for one in unreadable_data(ctx, protocol, commands.LEVEL)],
+        *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)],
     ]
     warnings = []
     if revision := await _newest_uncompilable_revision(ctx, protocol):

@@ -65,7 +65,6 @@ def test_equal_reasons_share_a_line_and_offline_servers_are_unknown(cli):
         (listing(till(1, "callback_failed", callback_error="KeyError")), 5, "failed in till on b001-a: KeyError"),
         (listing(till(1, "waiting", postponed="the site is frozen")), 6, "postponed by till on b001-a"),
         (listing(till(1), waiting_servers=("b002-a",)), 6, "unknown: the programs on b002-a"),
-        (listing(till(1), outdated_servers=("b002-a",)), 0, "unknown: the programs on b002-a"),
         (listing(till(1, "failed", reason="region is missing")), 0, "b001-a: region is missing"),
         (listing(till(1, "down", pid=0)), 0, "not running: till on b001-a"),
         (listing(till(1, "unknown", pid=0)), 0, "no report from till on b001-a"),

@@ -67,7 +67,7 @@ def await_programs(console: session.Session, prefix: str, wait: Wait, form: str,
     try:
         state = _poll(console, folder, wait, written, deadline)
         delivery = None
-        if not wait.site or state.outdated_servers:  # otherwise, `state` shows whether the site has stored the keys
+        if not wait.site:  # otherwise, `state` shows whether the site has stored the keys
             delivery = _await_servers(console, prefix, written or state.revision, deadline.at - now())
     except errors.TiercastError:
         console.message(

@@ -151,7 +151,6 @@ def describe_gaps(state: readers.Readers, site: str = "") -> Iterator[str]:
     for servers, cause in (
         (state.waiting_servers, "no response about the current settings"),
         (state.offline_servers, "offline"),
-        (state.outdated_servers, "old server agent"),
     ):
         if servers:
             yield f"unknown: the programs on {wording.listing(servers, NAMED)} ({cause})"

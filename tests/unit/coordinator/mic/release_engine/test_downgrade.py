@@ -5,8 +5,10 @@ import pytest
 
 from coordinator import features
 from coordinator.config.compiler import upgrade
+from coordinator.mic.config import known_versions
 from tests.released import releases
 from tests.support import branches, feature_rows, secret_world, two_teams
+from tiercast import errors
 from tiercast.api import base, compatibility
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("example_features")]
@@ -76,6 +78,19 @@ async def test_a_source_that_is_rebuilt_from_a_flat_document_has_no_new_key():
     )
     rebuilt = msgspec.to_builtins(upgrade.to_source(teams.ctx.state.document))
     assert list(features.newer_source_keys(rebuilt, feature_rows.OLD)) == []
+
+
+async def test_only_a_connected_older_server_blocks_a_new_behaviour():
+    chain = await branches.Chain().open()
+    feature = features.behaviour(feature_rows.NEW, "an example")
+    chain.agents["b2"].max_protocol = feature_rows.OLD
+    await chain.run(2)
+    known_versions.require_feature_support(chain.ctx, feature, ["b1"], "do without it")
+    with pytest.raises(errors.RefusedError, match="an older version runs on b2"):
+        known_versions.require_feature_support(chain.ctx, feature, ["b2"], "do without it")
+    chain.agents["b2"].line_is_up = False
+    await chain.run(2)
+    known_versions.require_feature_support(chain.ctx, feature, ["b2"], "do without it")
 
 
 async def teams_with_older_server(server, *changes):
