@@ -278,7 +278,7 @@ def test_an_upgrade_replaces_all_old_workers_in_their_windows(archive, tmp_path_
             running.detach(server)  # its programs keep running
 
         words = ("upgrade", archive, "--refresh", "--now", "--yes")
-        running.do(*words, codes=(6,), within_s=900)  # the signs wait for their window
+        running.do(*words, within_s=900)
         wait_for_old_workers(running, "a1", ["signs"])
         running.start("b1", ADDRESSES["b1"])
         wait_for_upgrade(running, "b1")
