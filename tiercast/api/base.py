@@ -174,7 +174,7 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     dry_run: bool = False
     allow_removals: int = -1
     """The maximum number of servers and roles that the change may remove. With the default of -1, a change is
-    rejected only if it removes most of a large system.
+    rejected if it removes a site, a stateful role, more than half of several programs, or most of a large system.
     """
     steps: int = 0
     """How to handle a change that needs a migration. With 0 the change is rejected, with -1 all steps run, and

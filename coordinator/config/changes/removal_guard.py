@@ -14,18 +14,16 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import model, topology
+from coordinator import names, role
+from coordinator.config import document_pair, expansion, model, topology
 from coordinator.config.changes import diff, renames
 from tiercast import errors
 from tiercast.common import limits, wording
 
 UNSAID = -1
-"""The API's default limit on removals: a change is rejected only if it removes most of a large system."""
+"""The default limit on removals, with which a change is rejected if it has a `Removals.hazard`."""
 NO_SITE = -2
-"""The command line's default limit on removals: a change is rejected if it removes a whole site or most of a large
-system.
-"""
+"""The same limit as the command line sends it, because release 0.12.0 guards sites only for this value."""
 UNGUARDED = -3
 """The limit on removals that allows any change."""
 
@@ -39,7 +37,15 @@ class Removals(msgspec.Struct, frozen=True):
     """The number of roles that stop on servers which stay in the system."""
     count: int = 0
     most: bool = False
-    """Whether the change removes most of a large system."""
+    """Whether the change removes more than half of several programs, or most of a large system."""
+    stateful: int = 0
+    """The number of stateful roles that are removed, not counting Tiercast's own."""
+
+    @property
+    def hazard(self) -> str:
+        """What makes the removals need a confirmation, or an empty string if they need none."""
+        hazards = {"most of the system": self.most, "a whole site": self.sites, "a stateful role": self.stateful}
+        return next((text for text, applies in hazards.items() if applies), "")
 
     def __str__(self) -> str:
         """Return a phrase such as `the site north, 5 servers and 2 roles`."""
@@ -50,7 +56,9 @@ class Removals(msgspec.Struct, frozen=True):
         return " and ".join([", ".join(parts[:-1]), parts[-1]] if len(parts) > 1 else parts)
 
 
-def count_removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
+def count_removals(
+    old: model.Document, new: model.Document, difference: diff.Difference, catalogue: role.Catalogue
+) -> Removals:
     """Count what the change from `old` to `new` removes."""
     before = topology.site_by_server(old)
     after = topology.site_by_server(new)
@@ -64,16 +72,30 @@ def count_removals(old: model.Document, new: model.Document, difference: diff.Di
     roles = sum(change.old is not None and change.old.server not in removed_servers for change in stopped)
     empty = sum(not old.structure[site] for site in sites)
     fewer_roles = len(stopped) - difference.count(diff.RoleAction.START)
+    programs, remaining = (_programs(one) if stopped else {} for one in (old, new))
+    removed = [programs[change.role] for change in stopped if change.role in programs and change.role not in remaining]
+    running = sum(one.enabled for one in programs.values())
+    added = sum(change.action is diff.RoleAction.START and change.role in remaining for change in difference.roles)
     return Removals(
         sites,
         len(removed_servers),
         roles,
         len(removed_servers) + roles + empty,
-        _is_mass_removal(len(before) - len(after), len(before))
+        (running > 1 and 2 * (len(removed) - added) > running)
+        or _is_mass_removal(len(before) - len(after), len(before))
         or _is_mass_removal(
             fewer_roles, difference.unchanged + sum(change.old is not None for change in difference.roles)
         ),
+        sum(document_pair.is_stateful(catalogue, one) for one in removed),
     )
+
+
+def _programs(document: model.Document) -> dict[names.RoleName, expansion.PlacedRole]:
+    """Return the placed roles that are not Tiercast's own. They include the disabled ones, because no truncated file
+    says `enabled: false`.
+    """
+    roles = expansion.expand(document).roles
+    return {name: one for name, one in roles.items() if one.server and one.type not in model.CORE_TYPES}
 
 
 def _site_remains(
@@ -102,10 +124,10 @@ def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
     uses_default = allowed < 0
     if allowed == UNGUARDED or (uses_default and waived):
         return
-    if gone.count <= allowed or (uses_default and not (gone.most or (allowed == NO_SITE and gone.sites))):
+    if gone.count <= allowed or (uses_default and not gone.hazard):
         return
     if uses_default:
-        reason = f"removing {'most of the system' if gone.most else 'a whole site'} requires a confirmation"
+        reason = f"removing {gone.hazard} requires a confirmation"
     else:
         reason = f"that is {wording.count(gone.count, 'removal')}, but --allow-removals permits only {allowed}"
     raise errors.RefusedError(

@@ -108,11 +108,7 @@ def render_plan_with_omissions(
         _group_offline_servers(absent, single=full), _format_offline_servers, "offline servers", len
     )
     removals = plan.removals
-    removed = (
-        [f"removes {removals}; to confirm, add --allow-removals {removals.count}"]
-        if removals.sites or removals.most
-        else []
-    )
+    removed = [f"removes {removals}; to confirm, add --allow-removals {removals.count}"] if removals.hazard else []
     changed, kept = _split_roles(plan.difference, uninterrupted)
     lines = [*_difference(plan.difference, page, uninterrupted), *offline_lines, *removed, *warned, *refused]
     last = summary(msgspec.structs.replace(plan, difference=changed) if kept.roles else plan)

@@ -184,7 +184,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
         "stop": stop_warnings.long_timeout_warnings(before, difference),
     }
     warnings += tuple(RuleWarning(rule, text) for rule, texts in texts_by_rule.items() for text in texts)
-    removals = removal_guard.count_removals(before.document, target, difference)
+    removals = removal_guard.count_removals(before.document, target, difference, catalogue)
     return Plan("refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals)
 
 

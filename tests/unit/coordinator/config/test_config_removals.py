@@ -13,7 +13,7 @@ from tiercast.common import limits
 
 def gone(old: model.Document, change: Any) -> removal_guard.Removals:
     new = builders.modify(change, old)
-    return removal_guard.count_removals(old, new, diff.difference(old, new, builders.CATALOGUE))
+    return removal_guard.count_removals(old, new, diff.difference(old, new, builders.CATALOGUE), builders.CATALOGUE)
 
 
 def without(*sites: str) -> Any:
@@ -49,7 +49,6 @@ def test_removing_most_of_a_large_system_requires_the_number() -> None:
     large = builders.large(sites=3, servers=limits.REMOVALS_UNSAID, roles=1)
     most, less = gone(large, without("s1", "s2")), gone(large, without("s2"))
     assert (most.most, most.count, less.most, less.count) == (True, 200, False, 100)
-    removal_guard.check(less, -1)
     removal_guard.check(most, 200)
     with pytest.raises(errors.RefusedError, match="the sites s1, s2 and 200 servers") as refused:
         removal_guard.check(most, -1)
@@ -58,15 +57,47 @@ def test_removing_most_of_a_large_system_requires_the_number() -> None:
         removal_guard.check(less, 99)
 
 
-def test_a_site_wants_its_number_of_programs_that_ask_for_it() -> None:
+@pytest.mark.parametrize("default", [removal_guard.UNSAID, removal_guard.NO_SITE])
+def test_every_client_must_confirm_the_removal_of_a_site(default: int) -> None:
     site = gone(builders.document(), without("north"))
-    role = gone(builders.document(), lambda plain: plain["structure"]["north"].update(n1=["icn1"]))
-    removal_guard.check(site, removal_guard.UNSAID)  # as programs of 0.1.0 do
-    removal_guard.check(role, removal_guard.NO_SITE)
     removal_guard.check(site, 1)
     with pytest.raises(errors.RefusedError, match="a whole site requires a confirmation") as refused:
-        removal_guard.check(site, removal_guard.NO_SITE)
+        removal_guard.check(site, default)
     assert refused.value.hint.endswith("--allow-removals 1")
+
+
+def programs(**roles: Any) -> Any:
+    """Return a change that makes these roles the only programs."""
+
+    def change(plain: Any) -> None:
+        for name, own in roles.items():
+            plain["roles"][name] = {"type": "process", "params": {"command": [name], **own.pop("params", {})}, **own}
+        plain["structure"]["north"]["n1"] = ["icn1", *roles]
+
+    return change
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "hazard"),
+    [
+        ("a", "", ""),
+        ("ab", "a", ""),
+        ("ab", "", "most of the system"),
+        ("abcd", "ab", ""),
+        ("abcd", "a", "most of the system"),
+        ("abcd", "axy", ""),
+    ],
+)
+def test_removing_more_than_half_of_several_programs_needs_a_confirmation(before: str, after: str, hazard: str) -> None:
+    old = builders.modify(programs(**{name: {} for name in before}))
+    assert gone(old, programs(**{name: {} for name in after})).hazard == hazard
+
+
+@pytest.mark.parametrize("params", [{"stateful": True}, {"data_directory": "{state}"}])
+def test_removing_a_stateful_role_needs_a_confirmation_but_disabling_it_does_not(params: Any) -> None:
+    old = builders.modify(programs(db={"params": params}, a={}, b={}))
+    assert gone(old, programs(a={}, b={})).hazard == "a stateful role"
+    assert not gone(old, lambda plain: plain["roles"]["db"].update(enabled=False)).hazard
 
 
 def test_roles_that_are_replaced_by_as_many_others_need_no_number() -> None:
