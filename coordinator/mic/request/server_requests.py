@@ -82,7 +82,7 @@ class Failure(msgspec.Struct, frozen=True):
             )
         if self.is_unsupported:
             return errors.RefusedError(
-                f"{server} runs Tiercast {self.release}, which cannot respond to this request",
+                f"{server} runs an older version, which cannot respond to this request",
                 hint=f"upgrade {server} first",
             )
         if code == errors.ConflictError.code and self.operation.signed:

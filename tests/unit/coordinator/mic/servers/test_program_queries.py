@@ -125,7 +125,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
     [
         (Verb.LOG, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.LOG, {"role": "web1", "on": "n11"}, None, "not_found", "did you mean 'n1'?"),
-        (Verb.LOG, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot send logs"),
+        (Verb.LOG, {"role": "web1"}, "not_allowed", "refused", "n1 runs an older version"),
         (Verb.LOG, {"role": "web1"}, "unreachable", "unreachable", "n1 is offline"),
         (Verb.LOG, {"role": "web1"}, program_messages.NO_LOG, "not_found", "web1 has no log on n1"),
         (Verb.LOG, {"role": "web1"}, program_messages.NO_RUN, "not_found", "has no previous run"),
@@ -133,7 +133,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
         (Verb.LOG, {"role": "web1"}, "strange", "protocol", "unexpected error strange"),
         (Verb.ROLE, {"role": "wbe1"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.RESTART, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
-        (Verb.RESTART, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot restart"),
+        (Verb.RESTART, {"role": "web1"}, "not_allowed", "refused", "n1 runs an older version"),
         (Verb.RESTART, {"role": "web1"}, requests.NO_NODE, "refused", "already being started on n1"),
         (Verb.RESTART, {"role": "web1"}, "lost", "unknown_outcome", "did not confirm the restart of web1"),
         (Verb.RESTART, {"role": "web1"}, "conflict", "conflict", "n1 has just restarted"),
