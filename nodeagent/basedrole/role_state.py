@@ -496,9 +496,14 @@ class RoleMachine:
         return outputs
 
     def _falls_back_when_overdue(self) -> bool:
-        """Return whether the role is a program that may be interrupted, and has worked with earlier parameters."""
-        has_worked = self._remembered[0] is not None
-        return has_worked and self._has_fallback() and self.running is not None and fallback.may_interrupt(self.running)
+        """Return whether the role is a program that may be interrupted, and has worked with earlier parameters. A
+        client that has only got new secrets stays, because it may be waiting for a database that has them too.
+        """
+        good, running = self.good, self.running
+        if good is None or running is None or self._remembered[0] is None or not self._has_fallback():
+            return False
+        is_rotated_client = running.references and fallback.with_secrets(good, running) == running
+        return fallback.may_interrupt(running) and not is_rotated_client
 
     def _describe_timeout(self) -> str:
         return f"not healthy within {self._patience_s:g} s: {self._report.detail or self._report.code}"

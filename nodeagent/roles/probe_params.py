@@ -94,13 +94,16 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
         return self.http.port if self.http is not None else self.tcp
 
 
+_QUICK_DEFAULT, _DEFAULT = Ready(after="1s"), Ready(after="10s")
+
+
 def _is_quick() -> bool:
     return settings.variable(os.environ, settings.QUICK_READINESS) == "1"
 
 
 def default_ready() -> Ready:
-    """Return the probe of a program without `ready`."""
-    return Ready(after="1s" if _is_quick() else "10s")
+    """Return the probe of a program without `ready`. A probe that the user has written is never the same object."""
+    return _QUICK_DEFAULT if _is_quick() else _DEFAULT
 
 
 def steady_s(probe: Ready) -> float:

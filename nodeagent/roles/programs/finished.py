@@ -60,6 +60,8 @@ def _params_digest(target: program.Program) -> bytes:
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
+    if target.params.ready is blank.ready:  # a stored digest must not depend on the server's default
+        values["ready"]["after"] = "1s"
     del values["stop"]["delay"]  # like the quiet parameters, the delay never restarts a program
     for path in _HASHED_IF_SET:
         _drop_if_unset(values, path.split("."))

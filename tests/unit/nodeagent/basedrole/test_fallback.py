@@ -92,3 +92,11 @@ def test_a_client_that_never_becomes_ready_falls_back_with_the_current_password(
     node.now = limits.READY_TIMEOUT_S
     assert node.feed(events.Tick()) == [events.Stop(ONE, "crash")]
     assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, client("good", password))]
+
+
+def test_a_client_that_waits_with_only_a_new_password_keeps_that_password():
+    node = node_with(client("good", 1))
+    node.feed(events.Configured(view(2), (client("good", 2),)), events.RoleRestartNeeded(ONE))
+    node.feed(events.RoleStopped(ONE), events.RoleStarted(ONE))
+    node.now = limits.READY_TIMEOUT_S
+    assert node.feed(events.Tick()) == []

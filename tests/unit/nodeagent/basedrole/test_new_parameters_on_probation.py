@@ -1,5 +1,7 @@
 """New parameters must make a program ready in time, and must keep it healthy for a while."""
 
+import types
+
 import msgspec
 import pytest
 
@@ -7,6 +9,7 @@ from coordinator import role
 from nodeagent.basedrole import events
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import params as job_params
+from nodeagent.roles.programs import finished
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, configured, wanted
 from tiercast.common import limits, settings
 
@@ -97,3 +100,12 @@ def test_the_start_timeout_does_not_end_before_the_time_of_after(after, limit_s)
 def test_a_job_is_valid_with_either_default_of_ready(monkeypatch, quick):
     monkeypatch.setenv(settings.QUICK_READINESS, quick)
     assert msgspec.convert({"command": ["report"], "schedule": "0 3 * * *"}, job_params.JobParams).command
+
+
+def test_the_default_of_ready_does_not_make_a_finished_program_run_again(monkeypatch):
+    def digest(**extra):
+        params = msgspec.convert({"command": ["migrate"], "restart": "never", **extra}, process_params.ProcessParams)
+        return finished._params_digest(types.SimpleNamespace(params=params))
+
+    monkeypatch.delenv(settings.QUICK_READINESS)
+    assert digest() == digest(ready={"after": "1s"}) != digest(ready={"after": "10s"})
