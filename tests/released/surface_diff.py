@@ -92,8 +92,13 @@ def _commands(old: Surface, new: Surface, where: str) -> Iterator[str]:
         if one["kind"] != "argument":
             yield from _option(one, new["parameters"], where)
     for one in new["parameters"]:
-        if one["required"] and not known & set(one["names"]):
+        if one["kind"] != "argument" and one["required"] and not known & set(one["names"]):
             yield f"{where}: {'/'.join(one['names'])} is new and required"
+    before, now = (
+        sum(one["kind"] == "argument" and one["required"] for one in side["parameters"]) for side in (old, new)
+    )
+    if now > before:  # a caller never sees the name of an argument
+        yield f"{where}: requires {now} arguments (was {before})"
     before, now = (sum(one["kind"] == "argument" for one in side["parameters"]) for side in (old, new))
     if now < before:
         yield f"{where}: takes {now} arguments (was {before})"
