@@ -10,9 +10,9 @@ Invariant: the audit log records the rollback under the name `local root`, even 
 import msgspec
 
 from coordinator.config import document_pair
+from coordinator.mic.config import progress_views
 from coordinator.mic.request import context, rollout_history
 from coordinator.mic.rollout import submit
-from coordinator.mic.views import status
 from tiercast import errors
 from tiercast.api import base
 
@@ -46,4 +46,4 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Rollb
 
 async def rollout(ctx: context.RequestContext, request: base.WaitRollout) -> base.RolloutView:
     """Return the state of a rollout. Raises `NotFoundError` if no such rollout is stored."""
-    return await status.rollout(ctx, context.Caller(NAME, "", VERB, ""), request)
+    return await progress_views.rollout(ctx, context.Caller(NAME, "", VERB, ""), request)

@@ -11,12 +11,11 @@ from coordinator import names
 from coordinator.config import document_pair, model
 from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, stateful
-from coordinator.mic.config import known_versions, plan
+from coordinator.mic.config import known_versions, plan, progress_views
 from coordinator.mic.members import prepare
 from coordinator.mic.migration import admin_endpoints, free_ports
 from coordinator.mic.request import context
 from coordinator.mic.state import failover, membership
-from coordinator.mic.views import status
 from coordinator.propagation import convergence
 
 Fact = Callable[[context.RequestContext, model.Document], Awaitable[Mapping[str, str]]]
@@ -111,5 +110,5 @@ def _unconverged_servers(ctx: context.RequestContext) -> dict[names.ServerName, 
     for server, item in view.targets.items():
         facts = view.facts[server]
         if facts.links and facts.sync is not convergence.Sync.CONVERGED:
-            result[item.name] = status.reason(ctx, server)
+            result[item.name] = progress_views.reason(ctx, server)
     return result

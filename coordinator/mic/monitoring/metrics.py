@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from coordinator import names, program
 from coordinator.mic.backup import export
-from coordinator.mic.config import plan
+from coordinator.mic.config import plan, progress_views
 from coordinator.mic.jobs import listing
 from coordinator.mic.kv import limit_usage, streams
 from coordinator.mic.outbox import backlogs, untaken
@@ -22,7 +22,7 @@ from coordinator.mic.rollout.reports import overview
 from coordinator.mic.servers import unplaced
 from coordinator.mic.settings import readers
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import lists, machines, status
+from coordinator.mic.views import lists, machines
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
 from coordinator.support import conditions, machine_metrics, metric_catalogue
@@ -138,7 +138,7 @@ def _server_state_metrics(ctx: context.RequestContext) -> Iterator[measurements.
     contact: dict[str, float] = {}
     healthy: dict[str, float] = {}
     everywhere: Counter[str] = Counter()
-    for site, servers in status.by_site(ctx).items():
+    for site, servers in progress_views.by_site(ctx).items():
         if servers:
             facts = [observed.facts[server] for server in servers]
             targeted[site] = len(facts)

@@ -5,6 +5,7 @@ confirm.
 import msgspec
 
 from coordinator import names
+from coordinator.mic.config import progress_views
 from coordinator.mic.request import context, idempotency, tracks
 from coordinator.mic.rollout.actions import controller, engine, transaction, undo_notes, undo_plans
 from coordinator.mic.rollout.planning import (
@@ -21,7 +22,6 @@ from coordinator.mic.rollout.reports import combined_responses, forecast, foreca
 from coordinator.mic.rollout.rules import decide
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
-from coordinator.mic.views import status
 from tiercast import errors
 from tiercast.api import forecast as forecast_types
 from tiercast.api import migration, prepare, stages
@@ -448,7 +448,7 @@ async def confirm(ctx: context.RequestContext, caller: context.Caller, request: 
             txn.add_event(record, "confirmed", f"by {caller.name}")
             txn.save(record)
             await txn.commit()
-        return status.confirmation_view(ctx, record)
+        return progress_views.confirmation_view(ctx, record)
 
 
 def _covers_revision(record: Record, revision: int) -> bool:

@@ -14,7 +14,7 @@ from coordinator import names
 from coordinator.config import applications
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, kept_source, plan
+from coordinator.mic.config import document_source, kept_source, plan, progress_views
 from coordinator.mic.request import context, long_poll, program_output, release_names, rollout_history
 from coordinator.mic.state import event_log
 from coordinator.mic.views import event_applications, status
@@ -67,7 +67,7 @@ def take_snapshot(
         server: event_log.Server(item.name, item.site, facts[server].sync.value) for server, item in targets.items()
     }
     unconverged = [server for server in targets if not good(server)]
-    reasons = {server: status.reason(ctx, server) for server in unconverged[: event_log.SERVERS_AT_ONCE * 10]}
+    reasons = {server: progress_views.reason(ctx, server) for server in unconverged[: event_log.SERVERS_AT_ONCE * 10]}
     snapshot = event_log.Snapshot(
         ctx.clock.wall(),
         current.version,

@@ -16,6 +16,7 @@ from coordinator import names
 from coordinator import role as role_contract
 from coordinator.config import applications, expansion, references, selection
 from coordinator.mic.artifacts import usage
+from coordinator.mic.config import progress_views
 from coordinator.mic.request import context, health, tracks, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
@@ -416,9 +417,9 @@ def _is_deviation(reported: messages.RoleAck) -> bool:
 
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
     item, facts = ctx.convergence.targets[server], ctx.convergence.facts[server]
-    ago = status.since_s(ctx, server)
+    ago = progress_views.since_s(ctx, server)
     if not status.is_converged_without_warning(ctx, server):
-        reason = status.reason(ctx, server)
+        reason = progress_views.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _ServerEntry(item.site, item.name, facts)
     for name, problem in sorted(_reported_problems(place).items()):

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from coordinator import names
 from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.mic.artifacts import usage
+from coordinator.mic.config import progress_views
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending, restart_status
-from coordinator.mic.views import status
 from tiercast import errors
 from tiercast.api import views
 
@@ -26,7 +26,7 @@ async def for_sites(ctx: context.RequestContext, sites: Collection[str]) -> dict
             restart_status.describe_for_site(ctx, servers),
             _pending_window(ctx, site, servers),
         )
-        for site, servers in status.by_site(ctx).items()
+        for site, servers in progress_views.by_site(ctx).items()
         if site in sites
     }
     return {site: entry for site, entry in details.items() if entry != views.SiteDetails()}

@@ -1,12 +1,11 @@
-"""Builds the responses to `status`, `describe` and rollout requests from the state in memory.
+"""Builds the responses to `status` and `describe` from the state in memory.
 
 The size of a response is limited by the size of the configuration document. A server that is offline or not ready
 is listed by name and is never shown as healthy.
 """
 
 import collections
-import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 import msgspec
 
@@ -14,7 +13,7 @@ from coordinator import features, names, program
 from coordinator.config import expansion, topology
 from coordinator.mic.artifacts import usage
 from coordinator.mic.backup import export, losses
-from coordinator.mic.config import redundancy_warnings, revision_traces
+from coordinator.mic.config import progress_views, redundancy_warnings
 from coordinator.mic.holds import verbs
 from coordinator.mic.outbox import backlogs, untaken
 from coordinator.mic.problems import tracking
@@ -24,222 +23,29 @@ from coordinator.mic.request import (
     long_poll,
     other_names,
     release_names,
-    rollout_history,
     server_requests,
     tracks,
 )
-from coordinator.mic.restarts import pending, restart_status
+from coordinator.mic.restarts import restart_status
 from coordinator.mic.servers import unplaced
 from coordinator.mic.settings.staged import requests as staged_requests
-from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
+from coordinator.mic.state import failover, job_table, membership, rollout_record
 from coordinator.mic.views import histories, machines, old_settings
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import by_application, messages, objects
 from coordinator.support import conditions, name_lists, states
 from tiercast import errors
-from tiercast.api import base, findings, stages
+from tiercast.api import base, findings
 from tiercast.common import wording
 
-NAMED = 50  # blocking and absent servers listed in one answer
 MACHINE_S = 3.0  # a server that takes longer is shown with its last known facts
 EXPELLED_SHOWN = 20
 DETAILED = 1_000  # servers listed by name in one roll-up, and parked ones; all of them are available by page
-RANK = {sync: number for number, sync in enumerate(convergence.WORST_FIRST)}
-_WORDS = {str(sync): number for sync, number in RANK.items()}
+_WORDS = {str(sync): number for sync, number in progress_views.RANK.items()}
 _WELL = str(convergence.Sync.CONVERGED)
 
 
 # --- rollouts -------------------------------------------------------------------------------------------------------
-
-
-async def rollout(ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout) -> base.RolloutView:
-    """Return the state of a rollout. For the active rollout, first wait until the coordinator's state has changed
-    since the `index` in the request, for at most `wait_s` seconds. Raises `NotFoundError` if there is no such
-    rollout.
-    """
-    entry = rollout_history.continuation(ctx, rollout_history.find(ctx, request.rollout))
-    if rollout_history.is_active(ctx, entry):  # other rollouts do not change any more
-        await long_poll.wait_until_above(ctx, request.index, request.wait_s)
-    own = rollout_history.find(ctx, request.rollout)
-    entry = rollout_history.continuation(ctx, own)
-    response = msgspec.structs.replace(
-        rollout_view(ctx, entry), id=own.id, version=own.version, digest=own.digest, first_revision=own.first_revision
-    )
-    if convergence.RolloutState.REACHED in {response.state, response.outcome}:
-        reached_ms = await revision_traces.time_to_ready_ms(ctx, entry)
-        response = msgspec.structs.replace(response, reached_after_ms=reached_ms)
-    if not request.by_site or not rollout_history.is_active(ctx, entry):
-        return response
-    return msgspec.structs.replace(response, by_site=tuple(_progress(ctx)))
-
-
-def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
-    observed = ctx.convergence
-    for site, servers in sorted(by_site(ctx).items()):
-        facts = [
-            observed.facts[server] for server in servers if not observed.expected.is_reached_by_staged_rollout(server)
-        ]
-        worst = min((item.sync for item in facts), key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
-        ready = sum(item.sync is convergence.Sync.CONVERGED for item in facts)
-        yield base.SiteProgress(site, str(worst), ready, sum(item.reachable for item in facts), asked=len(facts))
-
-
-def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.ServerId]]:
-    """Return the servers that must acknowledge the active revision, grouped by site. A site without servers is
-    included with an empty list.
-    """
-    sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
-    for server, item in ctx.convergence.targets.items():
-        sites.setdefault(item.site, []).append(server)
-    return sites
-
-
-def rollout_view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
-    """Return the current state of a rollout."""
-    now = rollout_history.with_current_state(ctx, held)
-    blocking, absent = (
-        _blocking_and_offline_servers(ctx, ahead=False) if rollout_history.is_active(ctx, held) else ((), ())
-    )
-    return base.RolloutView(
-        id=now.id,
-        version=now.version,
-        digest=now.digest,
-        state=str(now.state),
-        ready=now.ready,
-        reachable=now.reachable,
-        asked=now.asked,
-        elapsed_s=rollout_history.elapsed_s(ctx, held),
-        converged_after_ms=now.converged_ms,
-        roles=now.roles,
-        sites=now.sites,
-        blocking=blocking,
-        absent=absent,
-        index=long_poll.index(ctx),
-        outcome=rollout_history.outcome(ctx, now.version.revision),
-        first_revision=now.first_revision,
-        staged=ctx.convergence.expected.reached_count if rollout_history.is_active(ctx, held) else 0,
-        scheduled=restart_status.count_scheduled(ctx) if blocking else 0,
-        not_installed=_count_planned(ctx) if absent else 0,
-        interrupted=tuple(restart_status.interrupted_servers(ctx)[:NAMED]) if absent else (),
-        left_waiting=restart_status.count_waiting_on_others(ctx) if blocking else 0,
-        waiting_for_window=_count_waiting_for_window(ctx) if blocking and blocking[0].sync in {"held", "failed"} else 0,
-    )
-
-
-def _is_planned(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    facts = ctx.convergence.facts[server]
-    return facts.ack is None and health.server_condition(ctx, server).presence == conditions.NOT_INSTALLED
-
-
-def _count_planned(ctx: context.RequestContext) -> int:
-    observed = ctx.convergence
-    return sum(
-        _is_planned(ctx, server) and not observed.expected.is_reached_by_staged_rollout(server)
-        for server in observed.targets
-    )
-
-
-def _count_waiting_for_window(ctx: context.RequestContext) -> int:
-    known = ctx.convergence.facts
-    return sum(
-        (facts := known[server]).sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
-        and facts.ack is not None
-        and facts.ack.code == messages.WINDOW_CLOSED
-        for server, restart in pending.restarts_by_server(ctx).items()
-        if restart.conditions.period  # an operator may have ended the wait since the server last reported
-        and not ctx.convergence.expected.is_reached_by_staged_rollout(server)
-    )
-
-
-def _blocking_and_offline_servers(
-    ctx: context.RequestContext, *, ahead: bool
-) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
-    """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
-    the offline servers. Each list is ordered by severity, and servers that are not installed come last.
-
-    A staged rollout tells some servers to run its revision early. If `ahead` is set, the lists cover only those
-    servers. Otherwise, the lists cover all other servers.
-    """
-    observed = ctx.convergence
-    reachable: dict[convergence.Sync, list[names.ServerId]] = {}
-    offline: dict[convergence.Sync, list[names.ServerId]] = {}
-    unjoined: dict[convergence.Sync, list[names.ServerId]] = {}
-    for server in observed.targets:
-        facts = observed.facts[server]
-        if (
-            facts.sync is not convergence.Sync.CONVERGED
-            and observed.expected.is_reached_by_staged_rollout(server) is ahead
-        ):
-            absent = unjoined if _is_planned(ctx, server) else offline
-            (reachable if facts.reachable else absent).setdefault(facts.sync, []).append(server)
-    return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[:NAMED]
-
-
-def _worst_servers(
-    ctx: context.RequestContext, by_state: dict[convergence.Sync, list[names.ServerId]]
-) -> tuple[base.Blocking, ...]:
-    """Return up to `NAMED` of the servers that a rollout is waiting for, ordered by severity and name. The function
-    avoids sorting all servers, because that would dominate the request's cost.
-    """
-    targets = ctx.convergence.targets
-    result: list[names.ServerId] = []
-    for sync in convergence.WORST_FIRST:
-        remaining = NAMED - len(result)
-        if remaining and sync in by_state:
-            result += heapq.nsmallest(remaining, by_state[sync], key=lambda server: targets[server].name)
-    return tuple(blocking_server_view(ctx, server) for server in result)
-
-
-def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
-    """Return for how many seconds a server has been in its current state. For a connected server, the count
-    restarts when a revision is activated.
-    """
-    observed = ctx.convergence
-    facts = observed.facts[server]
-    since = max(facts.since, observed.activated) if facts.links else facts.since
-    return max(0.0, ctx.clock.monotonic() - since)
-
-
-def blocking_server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
-    observed = ctx.convergence
-    facts, target = observed.facts[server], observed.targets[server]
-    return base.Blocking(target.name, target.site, str(facts.sync), reason(ctx, server), since_s(ctx, server))
-
-
-def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
-    if not membership.is_enrolled(server):
-        return membership.NOT_ENROLLED
-    observed = ctx.convergence
-    if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
-        maintenance = holds.maintenance_of(ctx.state.holds, observed.targets[server], ctx.clock.wall())
-        return "" if maintenance is None else holds.format_hold(maintenance)
-    if observed.facts[server].links:
-        timers = (
-            tracks.timers_of(ctx, name)
-            for name in ctx.applications or tracks.application_names(ctx.state) or (tracks.JOINT,)
-        )
-        notes = (one.replica_notes.get(server, "") for one in timers) if observed.is_waiting_for_window(server) else ()
-        owes = "; ".join(filter(None, notes))
-    else:
-        owes = restart_status.describe_for_server(ctx, server)
-    return "; ".join(filter(None, (restart_status.with_release_name(ctx, server, observed.reason(server)), owes)))
-
-
-def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:
-    """Return what a rollout is waiting for, or else why it has halted or ended."""
-    waiting = ctx.rollout_progress.waiting.text if record is ctx.state.latest_rollout.in_progress else ""
-    return waiting or ("" if record.state is rollout_record.State.RUNNING else record.reason)
-
-
-def confirmation_view(ctx: context.RequestContext, record: rollout_record.Record) -> stages.Trial:
-    """Describe the confirmation that a rollout needs. The confirmation period starts when the first server gets
-    the change.
-    """
-    assert record.confirmation is not None
-    until = record.confirmation.until or ctx.clock.wall() + record.policy.confirm_s
-    return stages.Trial(
-        record.version, record.base, until, record.author, record.confirmation.state, record.confirmation.by
-    )
 
 
 def _oldest_staged(
@@ -281,7 +87,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
         return None
     ctx, record = staged
     counts = ctx.convergence.expected.reached_servers_summary
-    (blocking, absent) = _blocking_and_offline_servers(ctx, ahead=True)
+    (blocking, absent) = progress_views.blocking_and_offline_servers(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
         version=record.version,
@@ -290,7 +96,7 @@ def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
         ready=counts.ready,
         reachable=counts.reachable,
         asked=counts.asked,
-        reason=rollout_reason(ctx, record),
+        reason=progress_views.rollout_reason(ctx, record),
         blocking=blocking,
         absent=absent,
         first_revision=record.first_revision,
@@ -304,7 +110,7 @@ def _select_sites(
     ctx: context.RequestContext, request: base.Status, only: frozenset[names.SiteName] | None
 ) -> tuple[dict[names.SiteName, list[names.ServerId]], list[str]]:
     """Return the servers of each visible site, and the requested sites."""
-    sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
+    sites = {site: servers for site, servers in progress_views.by_site(ctx).items() if only is None or site in only}
     _require_sites(wanted := sorted(name_lists.split(request.site) or sites), sites)
     return sites, wanted
 
@@ -332,7 +138,7 @@ async def status(
     return base.StatusView(
         version=ctx.state.version,
         digest=ctx.state.content.digest,
-        rollout=None if entry is None else _without_canaries(ctx, rollout_view(ctx, entry)),
+        rollout=None if entry is None else _without_canaries(ctx, progress_views.rollout_view(ctx, entry)),
         sites=tuple(_site_view(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted),
         parked=parked[:DETAILED],
         coordinator=coordinator(ctx),
@@ -340,11 +146,11 @@ async def status(
         left_out=budget.left_out + len(parked[DETAILED:]),
         expelled=tuple(_expelled_view(ctx, admission) for admission in expelled[:EXPELLED_SHOWN]),
         expelled_count=len(expelled),
-        remarked=tuple(server_view(ctx, server) for server in warned[:NAMED]),
+        remarked=tuple(server_view(ctx, server) for server in warned[: progress_views.NAMED]),
         remarked_count=len(warned),
-        failed_jobs=tuple(failed_jobs[:NAMED]),
+        failed_jobs=tuple(failed_jobs[: progress_views.NAMED]),
         failed_jobs_count=len(failed_jobs),
-        low_disks=tuple((low_disks := machines.low_disks(ctx, frozenset(wanted)))[:NAMED]),
+        low_disks=tuple((low_disks := machines.low_disks(ctx, frozenset(wanted)))[: progress_views.NAMED]),
         low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
         newer_sites=_sites_with_newer_revision(ctx),
@@ -353,12 +159,14 @@ async def status(
         lost_secrets=lost.secrets,
         missing_artifacts=tuple(one.name for one in lost.artifacts),
         programs=_count_servers_by_version(ctx, wanted, sites),
-        trial=confirmation_view(ctx, record) if record is not None and record.awaits_confirmation else None,
-        holds=verbs.holds_in_force(ctx)[:NAMED],
+        trial=progress_views.confirmation_view(ctx, record)
+        if record is not None and record.awaits_confirmation
+        else None,
+        holds=verbs.holds_in_force(ctx)[: progress_views.NAMED],
         dependent_groups=failover_state.coordinator_dependent_groups(shown),
         groups=tuple(groups[:DETAILED]),
         group_counts=dict(collections.Counter(group.state for group in groups)),
-        old_workers=tuple((old_workers := _servers_with_old_workers(ctx, wanted, sites))[:NAMED]),
+        old_workers=tuple((old_workers := _servers_with_old_workers(ctx, wanted, sites))[: progress_views.NAMED]),
         old_workers_count=len(old_workers),
         problems=tuple(problems[:DETAILED]),
         problems_count=len(problems),
@@ -443,12 +251,12 @@ def _site_view(
     request, budget = wanted
     observed, servers = ctx.convergence, sites[site]
     counted = collections.Counter(observed.facts[server].sync for server in servers)
-    worst = min(counted, key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
+    worst = min(counted, key=progress_views.RANK.__getitem__, default=convergence.Sync.CONVERGED)
     counts = {str(sync): number for sync, number in counted.items()}
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
         candidates = [s for s in servers if not (request.not_converged and is_converged_without_warning(ctx, s))]
-        candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.targets[s].name))
+        candidates.sort(key=lambda s: (progress_views.RANK[observed.facts[s].sync], observed.targets[s].name))
         listed = budget.limit(candidates)
     download = (
         "" if worst is convergence.Sync.CONVERGED else usage.download_progress_by_site(ctx, servers).get(site, "")
@@ -524,8 +332,8 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         level="none" if ack is None else ack.level.label,
         revision="" if ack is None else str(ack.version),
         linked=linked,
-        reason=reason(ctx, server),
-        since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else since_s(ctx, server),
+        reason=progress_views.reason(ctx, server),
+        since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else progress_views.since_s(ctx, server),
         roles=tuple(sorted(role.name for role in roles if role.enabled)),
         program="" if ack is None else ack.program,
         old_workers={

@@ -4,7 +4,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.mic.artifacts import usage
-from coordinator.mic.config import prepare_status
+from coordinator.mic.config import prepare_status, progress_views
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context, health, long_poll, rollout_history, tracks
 from coordinator.mic.restarts import pending
@@ -13,7 +13,6 @@ from coordinator.mic.rollout.reports import release_views
 from coordinator.mic.rollout.rules import cohorts
 from coordinator.mic.state import membership, records, rollout_progress, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
-from coordinator.mic.views import status
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
 from tiercast import errors
@@ -163,7 +162,7 @@ def describe_rollout(
         state=state,
         stage=min(record.step + 1, len(record.steps)),
         stages=tuple(_stage(ctx, record, index, state) for index in range(len(record.steps))),
-        reason=status.rollout_reason(ctx, record),
+        reason=progress_views.rollout_reason(ctx, record),
         author=record.author,
         message=record.message,
         started=record.started,
@@ -181,7 +180,7 @@ def describe_rollout(
         id=record.id,
         applications=record.applications,
         downloads=usage.download_progress_by_site(ctx, ctx.convergence.targets),
-        confirmation=None if record.confirmation is None else status.confirmation_view(ctx, record),
+        confirmation=None if record.confirmation is None else progress_views.confirmation_view(ctx, record),
         migration=None if progress is None else stages.Steps(record.id, progress.done, progress.total, progress.back),
     )
 
@@ -263,7 +262,7 @@ async def poll_revision(
     entry = rollout_history.find(ctx, request.rollout)
     if request.rollout != rollout_history.ACTIVE:  # the releases of other applications neither delay nor supersede it
         ctx = tracks.context_for_history_entry(ctx, entry)
-    response = await status.rollout(ctx, caller, request)
+    response = await progress_views.rollout(ctx, caller, request)
     entry = ctx.state.rollouts.get(names.RolloutId(response.id), entry)
     is_active = rollout_history.is_active(ctx, rollout_history.continuation(ctx, entry))
     is_open = is_active and _may_differ_from_own_change(ctx, response.state)
@@ -361,7 +360,7 @@ def _has_converged(ctx: context.RequestContext, server: names.ServerId) -> bool:
 
 def _blocking(ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None) -> base.Blocking:
     if server is not None and server in ctx.convergence.targets:
-        return status.blocking_server_view(ctx, server)
+        return progress_views.blocking_server_view(ctx, server)
     return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
 
 

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from coordinator.config import expansion
+from coordinator.mic.config import progress_views
 from coordinator.mic.request import rollout_history, tracks
 from coordinator.mic.restarts import server_lists
 from coordinator.mic.rollout.actions import transaction
 from coordinator.mic.rollout.planning import application_calls, shared_holds, windows
 from coordinator.mic.state import failover
-from coordinator.mic.views import status
 from coordinator.propagation.protocol import by_application
 from tests.support import branches, two_teams
 from tests.support.branches import document
@@ -158,7 +158,7 @@ async def test_servers_that_were_never_installed_are_all_listed_or_the_status_sa
     monkeypatch.setattr(limits, "LISTED_BYTES", size_bytes)
     await chain.change(document("v2", change=with_planned_servers), 10, **NIGHT)
     assert chain.target.restart_policy.uninstalled_among(chain.ctx.state.document.servers) == set(known)
-    assert ("never installed" in status.reason(chain.ctx, chain.agents["b1"].id)) == (not known)
+    assert ("never installed" in progress_views.reason(chain.ctx, chain.agents["b1"].id)) == (not known)
 
 
 async def test_the_applications_share_the_room_for_lists(monkeypatch):
