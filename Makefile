@@ -67,4 +67,4 @@ lock:
 
 clean:
 	rm -rf .venv build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
-	find coordinator nodeagent tiercast bench distribution tests -name __pycache__ -prune -exec rm -rf {} +
+	find coordinator nodeagent tiercast tiercast_cli tiercast_core bench distribution tests -name __pycache__ -prune -exec rm -rf {} +

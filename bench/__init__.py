@@ -1,3 +1,3 @@
 """The benchmarks and the demonstration; one module per command."""
 
-import coordinator  # noqa: F401 it loads the right package `tiercast`
+import tiercast_core  # noqa: F401 it loads the right package `tiercast`

@@ -20,9 +20,9 @@ from bench import footprint, measures, showing
 from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load
-from coordinator.cli.output import printing
-from coordinator.config import yaml_output
-from coordinator.host import procfs
+from tiercast_cli.console.output import printing
+from tiercast_core.formats import yaml_output
+from tiercast_core.host import procfs
 
 HEAD, BRANCH = "c1", "b001-a"
 SETTLED_S = 1.0  # work that follows the last acknowledgement belongs to the change too

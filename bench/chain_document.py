@@ -4,7 +4,7 @@ import json
 
 import msgspec
 
-from coordinator.config import model
+from tiercast_core.document import model
 
 SITE_SERVERS = 10
 _COMMON = """\

@@ -3,7 +3,7 @@
 import click
 
 from bench import signals
-from coordinator.host import command_group
+from tiercast_cli.console import command_group
 
 COMMANDS = {
     "applications": "bench.applications:applications",

@@ -8,8 +8,8 @@ from typing import BinaryIO
 import click
 
 from bench import measures, saved
-from coordinator.cli.output import printing
 from tiercast import errors
+from tiercast_cli.console.output import printing
 
 WORSE = 1
 HEAD = ("case", "figure", "was", "is", "ratio", "verdict")

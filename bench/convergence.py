@@ -18,7 +18,7 @@ import click
 from bench import measures, showing
 from bench.demo import addresses, cluster, engine, observe, output, preflight, steps, story
 from bench.propagation import cpu_load, running_system
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 BEFORE_S = 1.0  # time to measure the load by other programs, before this benchmark's own load hides it
 FIGURES = ("p50_ms", "p99_ms")

@@ -16,9 +16,9 @@ import click
 from bench import measures, showing
 from bench.chain import servers
 from bench.demo import addresses, cluster, story
-from coordinator.artifacts import store
-from coordinator.cli.output import printing
 from tiercast.common import settings
+from tiercast_cli.console.output import printing
+from tiercast_core.artifacts import store
 
 HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.94.1")
 BRANCH = (

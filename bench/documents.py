@@ -22,14 +22,14 @@ import msgspec
 
 from bench import chain_document, measures, showing
 from bench.propagation import cpu_load, workload
-from coordinator import names, role
-from coordinator.cli.output import document_text, printing
-from coordinator.config import expansion, model, validation
-from coordinator.config.changes import diff, excerpt, transition
-from coordinator.config.migration import kinds, steps
-from coordinator.config.reading import document as document_reading
-from coordinator.host import role_types
 from tiercast import errors
+from tiercast_cli.console.output import document_text, printing
+from tiercast_core import names, role
+from tiercast_core.document import expansion, model, validation
+from tiercast_core.document.changes import diff, excerpt, transition
+from tiercast_core.document.migration import kinds, steps
+from tiercast_core.document.reading import document as document_reading
+from tiercast_core.host import role_types
 
 SITE_SERVERS = 100
 MOVED = 50
@@ -230,7 +230,7 @@ def _run(*words: str) -> Mapping[str, float]:
     return {"cpu_us": float(used[0]) * 1e6, "peak_bytes": float(used[1]) * 1024}
 
 
-_TIERCAST = "from coordinator.cli import start; start.main()"
+_TIERCAST = "from tiercast_cli import start; start.main()"
 _COUNTED = """
 import resource, subprocess, sys
 subprocess.run(sys.argv[1:], stdout=subprocess.DEVNULL, check=True)

@@ -15,14 +15,14 @@ from bench import measures, showing
 from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
-from coordinator.cli.output import printing
-from coordinator.config import model
-from coordinator.propagation.protocol import server_status
-from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import control_client
 from nodeagent.supervision import fork_client
 from tiercast import errors
 from tiercast.common import clock, settings
+from tiercast_cli.console.output import printing
+from tiercast_cli.local.coordinator import bootstrap
+from tiercast_core.document import model
+from tiercast_core.propagation.protocol import server_status
 
 PLACE = addresses.ServerAddress("n1", "branch", "127.0.35.1")
 READY_S = 120.0

@@ -18,8 +18,8 @@ from typing import TypeVar
 
 from bench import headline_tables, markdown, ratio_chart, runs, saved
 from bench.headline_tables import UnusableError
-from coordinator.program import sort_key
 from tiercast.common import wording
+from tiercast_core.program import sort_key
 
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _VERSION = re.compile(r"\d+(\.\d+)+")

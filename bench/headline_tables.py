@@ -16,8 +16,8 @@ from bench.kv import python_client
 from bench.lines import run as lines_run
 from bench.propagation.report import results
 from bench.runs import Cell, Figure, Table
-from coordinator.cli.output import printing
 from tiercast import errors
+from tiercast_cli.console.output import printing
 
 PRODUCT, MINIMAL, FULL, BRANCHES = "product-1KiB", "propagation-1KiB", "full-1KiB", "branches"
 TREE = "tree-python"

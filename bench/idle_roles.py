@@ -19,7 +19,7 @@ from bench import measures, showing
 from bench.chain import counters
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 PLACE = addresses.ServerAddress("c1", "central", "127.0.34.1")
 SETTLED_S = 5.0

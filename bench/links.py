@@ -18,9 +18,9 @@ import msgspec
 
 from bench import measures, showing
 from bench.propagation import checks, cpu_load, program, programs, roster, running_system, tiercast_system
-from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_cli.console.output import printing
 
 HOUR_S = 3600.0
 POLL_S = 0.02

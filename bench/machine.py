@@ -11,9 +11,9 @@ import time
 import msgspec
 
 from bench.peers import jars
-from coordinator import program
-from coordinator.cli.output import printing
 from tiercast.common import clock
+from tiercast_cli.console.output import printing
+from tiercast_core import program
 
 SYNCS = 20
 VERSIONS = {

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from bench.propagation.report import results
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 LOADED = results.LOADED
 _WHOLE = 1000.0

@@ -12,8 +12,8 @@ from bench import markdown, measures, saved
 from bench.peers import systems
 from bench.propagation import tiercast_system
 from bench.propagation.report import floors, growth_series, html_page, png_plots, results
-from coordinator.cli.output import printing
 from tiercast import errors
+from tiercast_cli.console.output import printing
 
 LACKS: Mapping[str, str] = {
     system.name: system.lacks for system in (tiercast_system.Tiercast(), *systems.PEERS.values())

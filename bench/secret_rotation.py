@@ -16,20 +16,20 @@ import msgspec
 
 from bench import chain_document, measures, showing
 from bench.propagation import cpu_load, drivers, roster
-from coordinator import names
-from coordinator.cli.output import printing
-from coordinator.config import secret_references
-from coordinator.host import disk, role_types
 from coordinator.mic import service, startup
-from coordinator.mic.request import context
-from coordinator.mic.servers import admissions, enroll
-from coordinator.mic.state import high_water_mark, membership
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages, messages
-from coordinator.propagation.transfer import encoding
+from coordinator.request import context
+from coordinator.servers import admissions, enroll
+from coordinator.state import high_water_mark, membership
 from coordinator.store.backends.raft import store as raft
-from coordinator.trust import authority, certificates, secret_transfer, secret_values, tokens
 from tiercast.api import base, secrets
+from tiercast_cli.console.output import printing
+from tiercast_core import names
+from tiercast_core.document import secret_references
+from tiercast_core.host import disk, role_types
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import join_messages, messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import authority, certificates, secret_transfer, secret_values, tokens
 
 NAME = "db/shop"
 MOST_SERVERS = 9990  # the head office is one of the 1,000 sites that a document may have

@@ -15,8 +15,8 @@ import click
 from bench import measures, showing
 from bench.demo import observe
 from bench.propagation import cpu_load
-from coordinator.cli.output import printing
 from tiercast import testing
+from tiercast_cli.console.output import printing
 
 CASES = {"kv put": ("kv", "put", "greeting", "hello"), "kv get": ("kv", "get", "greeting"), "status": ("status",)}
 _COMMAND = click.Path(exists=True, dir_okay=False, executable=True, resolve_path=True)

@@ -1,10 +1,7 @@
-"""The coordinating side of Tiercast: documents, store, propagation, coordinator, site relay, API and command
-line.
+"""The coordinator (MIC, in `mic`), the site relay (IC, in `ic`), the web role and the domain centre.
 
-In the code, the coordinator is MIC (Master Infrastructure Configurator) and the site relay is IC (Site
-Infrastructure Configurator). This package never imports `nodeagent`.
+The other packages are the subjects of the coordinator's API, and the parts that those subjects share. This package
+never imports `nodeagent` or `tiercast_cli`.
 """
 
-from coordinator import _own_client
-
-_own_client.load()
+import tiercast_core  # noqa: F401 it loads the right package `tiercast`

@@ -9,11 +9,11 @@ import tempfile
 
 import click
 
-from coordinator import program
-from coordinator.artifacts import release
 from distribution import archive, build, client_wheel, interpreter, manual, wheels
 from nodeagent.installer import install
 from tiercast.common import units
+from tiercast_core import program
+from tiercast_core.artifacts import release
 
 CHECKOUT = build.CHECKOUT
 

@@ -13,12 +13,12 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from hatchling.builders import wheel
 
-from coordinator import program
-from coordinator.propagation.protocol import messages
 from coordinator.store import commands
-from coordinator.support import zstd
 from distribution import notices, wheels
 from nodeagent.installer import from_archive, install
+from tiercast_core import program
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.support import zstd
 
 SCRIPTS = ("install.py", "launcher.py", "from_server.py", "from_file.py")
 """The files that a release has at its top, in the order of its index."""
@@ -48,7 +48,7 @@ def assemble(
     for script in SCRIPTS:
         shutil.copyfile(_INSTALLER / script, folder / script)
     (metadata,) = (folder / "lib" / "any").glob("tiercast-*.dist-info/METADATA")
-    for path in (folder / "lib" / "any" / "coordinator" / "program.py", metadata):
+    for path in (folder / "lib" / "any" / "tiercast_core" / "program.py", metadata):
         path.write_bytes(path.read_bytes().replace(program.VERSION.encode(), version.encode(), 1))
 
 

@@ -6,6 +6,8 @@ import pathlib
 import re
 from collections.abc import Iterable
 
+from tiercast_core import _own_client
+
 FILE = "NOTICES.txt"
 _LICENCE = re.compile(r"licen[sc]e|copying|notice", re.IGNORECASE)
 _EMBEDDED = pathlib.Path(__file__).with_name("licences")
@@ -29,7 +31,9 @@ def write(folder: pathlib.Path, others: Iterable[pathlib.Path]) -> None:
         texts = [_text(path) for path in files if _LICENCE.search(str(path.relative_to(package)))]
         name = about["License-Expression"] or about["License"]
         sections[f"{about['Name']} {about['Version']}"] = "\n\n".join([f"License: {name}", *texts] if name else texts)
-    for path in sorted(folder.glob("lib/any/coordinator/**/*")):
+    for path in sorted(
+        path for name in ("tiercast", *_own_client.PACKAGES) for path in folder.glob(f"lib/any/{name}/**/*")
+    ):
         if path.is_file() and _LICENCE.search(path.name) and path.suffix != ".py":
             sections[str(path.relative_to(folder))] = _text(path)
     parts = [f"{_RULE}\n{title}\n{_RULE}\n\n{text}\n" for title, text in sorted(sections.items())]

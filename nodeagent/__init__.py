@@ -2,4 +2,4 @@
 their roles.
 """
 
-import coordinator  # noqa: F401 it loads the right package `tiercast`
+import tiercast_core  # noqa: F401 it loads the right package `tiercast`

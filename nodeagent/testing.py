@@ -21,15 +21,15 @@ import anyio
 import anyio.from_thread
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import initial_document, model, validation
-from coordinator.host import process_tree, role_types
-from coordinator.propagation.protocol import messages
-from coordinator.trust import secret_values
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.supervision import launcher, memory_directory, secret_cache
 from tiercast.api import findings
 from tiercast.common import clock, limits, settings
+from tiercast_core import effects, names, role
+from tiercast_core.document import initial_document, model, validation
+from tiercast_core.host import process_tree, role_types
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import secret_values
 
 ADDRESS = "127.0.0.1"
 PORT_S = 5.0

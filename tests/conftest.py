@@ -100,7 +100,7 @@ LONG_TIMEOUTS_S = {
         "coordinator.store.backends.raft.client_calls.QUORUM_S": 60.0,
         "coordinator.store.backends.raft.client_calls.UNKNOWN_OUTCOME_S": 60.0,
     },
-    "leader": {"coordinator.mic.state.leadership.ACTS_S": 400.0, "tiercast.common.limits.LEASE_TTL_S": 600.0},
+    "leader": {"coordinator.state.leadership.ACTS_S": 400.0, "tiercast.common.limits.LEASE_TTL_S": 600.0},
     # After these timeouts, the Python client would leave its direct connection for HTTPS.
     "client": {"tiercast.direct.CONNECT_S": 10.0, "tiercast.direct_connection.PING_S": 60.0},
     "addresses": {"tiercast.connection.failover.LATE_S": 4.0},

@@ -4,8 +4,8 @@
 on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
 
 Importing this package loads the whole client, so that a program can then fork or drop its privileges. Only Tiercast's
-own processes, which are built on the subpackages, load the public names on first use. This package never imports
-`coordinator`.
+own processes, which are built on the subpackages, load the public names on first use. This package imports none
+of Tiercast's other packages.
 """
 
 import contextlib
@@ -91,5 +91,5 @@ def _load_client() -> None:
             contexts.parsed(path.read_bytes())  # loads PyYAML, but only for a file that a person has written
 
 
-if not getattr(sys.modules.get("coordinator._own_client"), "IS_OWN_PROCESS", False):
+if not getattr(sys.modules.get("tiercast_core._own_client"), "IS_OWN_PROCESS", False):
     _load_client()

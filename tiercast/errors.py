@@ -1,7 +1,7 @@
 """Defines the exceptions for operational errors. An invalid document produces validation errors (`api.findings`)
 instead of an exception, and a bug fails an assertion.
 
-Every class has a stable `code`, from which `api` derives the HTTP status and `cli` the exit code. A message starts
+Every class has a stable `code`, from which `api` derives the HTTP status and the CLI the exit code. A message starts
 in lower case and has no full stop. The message says what is wrong, then gives the value and the limit. The hint
 says what to do.
 """

@@ -18,7 +18,7 @@ _PREFIXES = ("TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN", "TIERCAST_DIR",
 """The environment variables that select a system."""
 _HOLDER = "import json, os, sys; print(json.dumps(dict(os.environ)), flush=True); sys.stdin.read()"
 """The command under `tiercast dev`. It reports its variables, and exits when this process does, for whatever reason."""
-_MAIN = "from coordinator.cli.start import main; main()"
+_MAIN = "from tiercast_cli.start import main; main()"
 
 _lock = ownership.PerProcess(lambda: threading.Lock())  # noqa: PLW0108 gevent may replace the class
 _environments: list[Mapping[str, str]] = []

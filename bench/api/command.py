@@ -19,13 +19,13 @@ import msgspec
 from bench import measures, showing
 from bench.api import stand
 from bench.propagation import cpu_load
-from coordinator.cli.output import document_text
 from tiercast.api import base, views
+from tiercast_cli.console.output import document_text
 
 CFG = "/api/admin/v1/cfg"
 YAML = {"Content-Type": "application/yaml"}
 JSON = {"Content-Type": "application/json"}
-VERSION = [sys.executable, "-P", "-c", "from coordinator.cli.main import main; main()", "version"]
+VERSION = [sys.executable, "-P", "-c", "from tiercast_cli.main import main; main()", "version"]
 WITHIN_S = 30.0  # of one event, on any machine
 Verb = base.Verb
 

@@ -14,13 +14,13 @@ import click
 import msgspec
 
 from bench.api import stand
-from coordinator import names
-from coordinator.cli.output import printing
-from coordinator.config import model, references
-from coordinator.mic.request import server_requests
-from coordinator.propagation import operations
+from coordinator.request import server_requests
 from tiercast.api import base, job_messages
 from tiercast.api import jobs as api
+from tiercast_cli.console.output import printing
+from tiercast_core import names
+from tiercast_core.document import model, references
+from tiercast_core.propagation import operations
 
 SERVERS_PER_SITE = 10
 ROUND_TRIP_S = 0.05

@@ -12,18 +12,18 @@ import aiohttp
 import anyio
 import msgspec
 
-from coordinator import names
 from coordinator.api.http import server
-from coordinator.config import model
-from coordinator.host import metrics, role_types
 from coordinator.mic import service, startup
-from coordinator.mic.request import context
-from coordinator.mic.state import bootstrap, high_water_mark
-from coordinator.propagation.protocol import messages
+from coordinator.request import context
+from coordinator.state import bootstrap, high_water_mark
 from coordinator.store.backends import memory
-from coordinator.trust import authority, tokens
 from tiercast.api import base
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.host import metrics, role_types
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import authority, tokens
 
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()
 C1 = names.ServerName("c1")

@@ -10,8 +10,8 @@ import click
 
 from bench import measures, showing
 from bench.artifacts import branch, live, sizes
-from coordinator.cli.output import printing
 from tiercast import errors
+from tiercast_cli.console.output import printing
 
 _PATH = click.Path(path_type=pathlib.Path, exists=True)
 

@@ -11,8 +11,8 @@ import tempfile
 from collections.abc import Iterator
 
 from bench import measures
-from coordinator.artifacts import archives, content, manifest, pack, sources
 from tiercast import errors
+from tiercast_core.artifacts import archives, content, manifest, pack, sources
 
 WHEELS = (
     ("Django", "5.1.4", "5.1.5"),

@@ -17,7 +17,7 @@ import click
 from bench import footprint, measures, showing
 from bench.chain import branches, counters, servers
 from bench.demo import cluster, observe, story
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 BENCH = "branch"
 (BRANCH,) = branches.places(1)

@@ -25,11 +25,11 @@ from bench.chain import (
 from bench.demo import addresses, cluster, preflight
 from bench.propagation import checks, cpu_load
 from bench.propagation.report import results
-from coordinator.cli.output import printing
-from coordinator.config import model
-from coordinator.host import process_tree
 from tiercast import errors
 from tiercast.common import limits, units
+from tiercast_cli.console.output import printing
+from tiercast_core.document import model
+from tiercast_core.host import process_tree
 
 
 @click.command()

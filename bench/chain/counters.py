@@ -7,7 +7,7 @@ import socket
 import struct
 from collections.abc import Container, Iterable, Iterator
 
-from coordinator.host import procfs
+from tiercast_core.host import procfs
 
 _TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _DUMP_REQUEST = 4, 20, 0x301  # see sock_diag(7)

@@ -14,7 +14,7 @@ import msgspec
 from bench.chain import counters, document, servers
 from bench.peers import client_group, etcd_clients
 from bench.store import etcd, ours
-from coordinator.config import expansion, model
+from tiercast_core.document import expansion, model
 
 _AT_ONCE = 200
 _CHANGE_BYTES = 4

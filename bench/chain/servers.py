@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from bench.chain import counters, document
 from bench.demo import addresses, cleanup, cluster, observe, story
-from coordinator.host import procfs
 from coordinator.runtime import server_state
 from nodeagent.supervision import fork_client
 from tiercast.common import clock, limits, settings
+from tiercast_core.host import procfs
 
 TIERS = {
     "office": document.HEAD_OFFICE,

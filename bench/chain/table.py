@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from bench import measures
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 BENCH, TIERCAST, ETCD, SALT = "chain", "Tiercast", "etcd", "Salt"
 TITLES = {

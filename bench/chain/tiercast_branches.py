@@ -7,7 +7,7 @@ import pathlib
 
 from bench.chain import branches, counters, servers, table
 from bench.demo import addresses, cluster, observe, story
-from coordinator.host import procfs
+from tiercast_core.host import procfs
 
 _SHOP = {
     "command": branches.PROGRAM,

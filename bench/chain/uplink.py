@@ -7,9 +7,9 @@ import subprocess
 from collections.abc import Iterator
 
 from bench.demo import observe
-from coordinator.support import syscalls
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core.support import syscalls
 
 
 def enter_private_network() -> None:

@@ -11,8 +11,8 @@ import signal
 import time
 
 from bench.demo import observe
-from coordinator.cli.commands.keys import watchdog
-from coordinator.host import procfs
+from tiercast_cli.keys import watchdog
+from tiercast_core.host import procfs
 
 GONE_S = 60.0  # a process that waits for a busy disk dies after that
 POLL_S = 0.01

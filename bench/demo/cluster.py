@@ -19,10 +19,10 @@ from typing import Self
 import msgspec
 
 from bench.demo import addresses, cleanup, observe
-from coordinator.artifacts import store
 from nodeagent.installer import launcher
 from tiercast import errors
 from tiercast.connection import contexts
+from tiercast_core.artifacts import store
 
 COMMAND_S = 120.0
 _LOUD = (b'"level":"warning"', b'"level":"error"', b"Traceback", b"error: ")

@@ -16,9 +16,9 @@ from typing import Self
 import msgspec
 
 from bench.demo import addresses, documents
-from coordinator.host import procfs
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core.host import procfs
 
 TIMEOUT_S = 20.0  # for a program on a busy machine
 WATCH_EVERY_S = 0.1

@@ -31,10 +31,10 @@ from bench.kv import (
 )
 from bench.kv import published as published_keys
 from bench.propagation.report import results
-from coordinator.cli.output import printing
-from coordinator.host import event_loop
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_cli.console.output import printing
+from tiercast_core.host import event_loop
 
 HEAD = ("SYSTEM AND CASE", "FIGURE", "VALUE", "A SECOND", "MACHINE")
 SYSTEMS = ("https", "etcd-api", "etcd")

@@ -26,9 +26,9 @@ from bench import measures, showing, slow_disk
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import etcd_client, load, systems
 from bench.store import etcd, ours
-from coordinator.host import procfs
 from tiercast.common import limits
 from tiercast.connection import contexts
+from tiercast_core.host import procfs
 
 EVERY_S = 0.05
 PUT_S = 0.5  # the timeout of each put

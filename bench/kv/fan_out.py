@@ -15,7 +15,7 @@ from bench import measures
 from bench.kv import load
 from bench.peers import client_group, etcd_clients, nats_clients
 from bench.store import etcd
-from coordinator.hop import tls_transport
+from tiercast_core.hop import tls_transport
 
 PAUSE_S = 0.05  # between two changes, so that each is measured alone
 WARM_UP = 8  # changes, during which the servers that started before their relay move to it

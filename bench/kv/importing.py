@@ -12,8 +12,8 @@ import tiercast
 from bench import measures
 from bench.demo import cleanup, cluster, observe
 from bench.kv import load, systems
-from coordinator.support import key_lines
 from tiercast.connection import contexts
+from tiercast_cli.console.output import key_lines
 
 ROUNDS = 3
 BATCH_KEYS = 100

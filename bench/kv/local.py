@@ -12,9 +12,9 @@ import anyio
 
 from bench import measures
 from bench.kv import load
-from coordinator import names
-from coordinator.host import event_loop
 from nodeagent.servershell.local import local_view, view_socket
+from tiercast_core import names
+from tiercast_core.host import event_loop
 
 EVENT_TIMEOUT_S = 60.0
 _ROLES = 10

@@ -20,16 +20,16 @@ import tiercast
 from bench import measures
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import fan_out, load, systems
-from coordinator import names
-from coordinator.hop import credentials
-from coordinator.hop.keys import connection
-from coordinator.host import disk
-from coordinator.propagation.keys import messages, receiver
-from coordinator.propagation.protocol import objects
-from coordinator.trust import authority, signing
 from tiercast import aio
 from tiercast.common import clock, limits
 from tiercast.connection import contexts
+from tiercast_core import names
+from tiercast_core.hop import credentials
+from tiercast_core.hop.keys import connection
+from tiercast_core.host import disk
+from tiercast_core.propagation.keys import messages, receiver
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, signing
 
 KEY = "flag"
 BURST_PER_S = 300

@@ -20,9 +20,9 @@ from bench.demo import cleanup, cluster, observe
 from bench.kv import load, systems
 from bench.store import etcd
 from bench.store.ours import HOST
-from coordinator.cli.commands.keys.render import schedule
 from tiercast import aio, errors
 from tiercast.connection import contexts
+from tiercast_cli.keys.render import schedule
 
 REMOTE, LOCAL, BASELINE = "kv render", "kv render --local", "etcdctl watch"
 RELOAD_S = 30.0

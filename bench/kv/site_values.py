@@ -24,11 +24,11 @@ import tiercast
 from bench import measures
 from bench.demo import cluster, observe
 from bench.kv import fan_out, load, published, systems
-from coordinator.propagation.keys import messages
 from tiercast.api import kv, site_values
 from tiercast.common import limits
 from tiercast.connection import api_client, contexts, key_requests
 from tiercast.connection.portable import runtimes
+from tiercast_core.propagation.keys import messages
 
 FOLDER: Final = "till/"
 PLAIN: Final = "shop/"

@@ -20,10 +20,10 @@ from bench.demo import addresses, cleanup, cluster, observe
 from bench.store import etcd
 from bench.store.ours import HOST
 from coordinator.store import commands
-from coordinator.trust import tls
 from tiercast import errors
 from tiercast.common import durations
 from tiercast.connection import contexts
+from tiercast_core.trust import tls
 
 if TYPE_CHECKING:
     from bench.kv import etcd_client

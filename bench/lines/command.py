@@ -12,10 +12,10 @@ from bench.lines import emulator, model, run
 from bench.peers import systems
 from bench.propagation import command, workload
 from bench.propagation import run as propagation_run
-from coordinator.cli.output import printing
-from coordinator.support import syscalls
 from tiercast import errors
 from tiercast.common import limits, redaction
+from tiercast_cli.console.output import printing
+from tiercast_core.support import syscalls
 
 LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 

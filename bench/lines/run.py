@@ -23,9 +23,9 @@ from bench.lines import model
 from bench.propagation import cpu_load, programs, roster, running_system, tiercast_system, workload
 from bench.propagation import run as propagation_run
 from bench.propagation.report import results
-from coordinator.config import site_heartbeat
-from coordinator.propagation.parent import metered_sites
 from tiercast.common import limits
+from tiercast_core.document import site_heartbeat
+from tiercast_core.propagation.parent import metered_sites
 
 CHANGE, RECONNECT, IDLE = "change", "reconnect", "idle"
 PARTS = (CHANGE, RECONNECT, IDLE)

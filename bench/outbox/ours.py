@@ -13,10 +13,10 @@ import msgspec
 import tiercast
 from bench.demo import addresses, cleanup, cluster, observe, story
 from bench.outbox import workload
-from coordinator.host import procfs
 from nodeagent.servershell.outbox import log
 from tiercast import aio
 from tiercast.common import clock, limits, settings
+from tiercast_core.host import procfs
 
 HEAD_OFFICE = addresses.ServerAddress("hq", "central", "127.0.70.1")
 TEMPLATE = "/kv/sales/{server}/"

@@ -13,10 +13,10 @@ from typing import NamedTuple, Self
 import msgspec
 
 from bench.propagation import drivers, roster, running_system
-from coordinator import names
-from coordinator.hop import ledger, tls_transport
-from coordinator.host import disk
-from coordinator.trust import authority, certificates, signing, tls, tokens
+from tiercast_core import names
+from tiercast_core.hop import ledger, tls_transport
+from tiercast_core.host import disk
+from tiercast_core.trust import authority, certificates, signing, tls, tokens
 
 _VARIABLE = "TIERCAST_BENCH_GUARANTEES"
 _KIND = "document"

@@ -12,14 +12,14 @@ import sys
 
 from bench.propagation import drivers as propagation_drivers
 from bench.propagation import program, receipts, roster
-from coordinator import names
-from coordinator.hop import driver, ledger
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
+from tiercast_core import names
+from tiercast_core.hop import driver, ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 

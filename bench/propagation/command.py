@@ -12,9 +12,9 @@ import click
 from bench import report, showing
 from bench.peers import systems
 from bench.propagation import checks, roster, run, running_system, workload
-from coordinator.cli.output import printing
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_cli.console.output import printing
 
 _UNITS = {"": 1, "B": 1, "KIB": 1 << 10, "MIB": 1 << 20, "GIB": 1 << 30}
 _SIZE = re.compile(r"(\d+)\s*([A-Za-z]*)")

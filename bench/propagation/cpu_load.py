@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from bench.chain import counters
 from bench.propagation import programs, running_system
-from coordinator.host import process_tree
+from tiercast_core.host import process_tree
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _CORES = os.cpu_count() or 1

@@ -5,10 +5,10 @@ on loopback.
 from collections.abc import Callable
 
 from bench.propagation import plain, roster
-from coordinator import names
-from coordinator.hop import credentials, driver, ledger, link
-from coordinator.trust import authority
 from tiercast.common import clock as clocks
+from tiercast_core import names
+from tiercast_core.hop import credentials, driver, ledger, link
+from tiercast_core.trust import authority
 
 CLOCK = clocks.SystemClock()
 RANDOM = clocks.SystemRandom()

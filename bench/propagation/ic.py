@@ -8,15 +8,15 @@ import sys
 
 from bench.lines import model
 from bench.propagation import drivers, loop_delay, program, roster
-from coordinator.hop import ledger
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
-from coordinator.runtime.relay import state_machine, timed_relay
-from coordinator.trust import signing
+from coordinator.ic import state_machine, timed_relay
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 
 async def work(line: program.Line) -> None:

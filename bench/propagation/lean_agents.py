@@ -17,15 +17,15 @@ from typing import cast
 import msgspec
 
 from bench.propagation import drivers, plain, program, receipts, roster
-from coordinator import names
-from coordinator.hop import credentials, link, tls_transport
-from coordinator.propagation.parent import missing_objects
-from coordinator.propagation.protocol import messages, objects, split_acks, wire
-from coordinator.propagation.transfer import encoding, prefix_digest
-from coordinator.support import tcp
-from coordinator.trust import authority, signing
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, link, tls_transport
+from tiercast_core.propagation.parent import missing_objects
+from tiercast_core.propagation.protocol import messages, objects, split_acks, wire
+from tiercast_core.propagation.transfer import encoding, prefix_digest
+from tiercast_core.support import tcp
+from tiercast_core.trust import authority, signing
 
 RETRY_S = 0.2
 JOINED_S = 100.0

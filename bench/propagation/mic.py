@@ -12,21 +12,21 @@ import anyio
 import msgspec
 
 from bench.propagation import drivers, program, roster
-from coordinator import names
-from coordinator.config import expansion, model
-from coordinator.config.changes import change_summary
-from coordinator.hop import driver
-from coordinator.host import disk, role_types
 from coordinator.mic import service, startup
-from coordinator.mic.config import revision_changes, revision_traces
-from coordinator.mic.request import context
-from coordinator.mic.servers import admissions as servers_admissions
-from coordinator.mic.state import chunks, high_water_mark, keys, records, state
-from coordinator.propagation import convergence, master, mirror, signed_revision
-from coordinator.propagation.protocol import events, messages, objects
+from coordinator.releases.revisions import revision_changes, revision_traces
+from coordinator.request import context
+from coordinator.servers import admissions as servers_admissions
+from coordinator.state import chunks, high_water_mark, keys, records, state
 from coordinator.store import commands
 from coordinator.store.backends.raft import store as raft
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import expansion, model
+from tiercast_core.document.changes import change_summary
+from tiercast_core.hop import driver
+from tiercast_core.host import disk, role_types
+from tiercast_core.propagation import convergence, master, mirror, signed_revision
+from tiercast_core.propagation.protocol import events, messages, objects
 
 CONVERGED_S = 60.0
 RESTED_S = 10.0

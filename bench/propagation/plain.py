@@ -10,12 +10,12 @@ import ipaddress
 import socket
 from typing import cast
 
-from coordinator import names
-from coordinator.hop import driver, link, serve
-from coordinator.propagation.protocol import events
-from coordinator.trust import peers
 from tiercast import errors
 from tiercast.common import limits, redaction
+from tiercast_core import names
+from tiercast_core.hop import driver, link, serve
+from tiercast_core.propagation.protocol import events
+from tiercast_core.trust import peers
 
 ID_BYTES = 32
 _CLUSTER = names.ClusterId("bench")

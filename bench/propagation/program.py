@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator.host import event_loop, logs
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core.host import event_loop, logs
 
 PROFILE = "TIERCAST_BENCH_PROFILE"
 """The environment variable that names a directory into which every child process writes its profile when it

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import core_params, expansion, initial_document, model, site_heartbeat
-from coordinator.mic.state import bootstrap
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import objects
-from coordinator.trust import authority, tokens
+from coordinator.state import bootstrap
+from tiercast_core import names
+from tiercast_core.document import core_params, expansion, initial_document, model, site_heartbeat
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, tokens
 
 FILE = "roster"
 LEAN, PROPAGATION, FULL = "lean", "propagation", "full"

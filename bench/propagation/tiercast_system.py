@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import msgspec
 
 from bench.propagation import drivers, program, programs, roster, running_system
-from coordinator.trust import tokens
+from tiercast_core.trust import tokens
 
 LINKED_S = 60.0
 ANY_PORT = "0"

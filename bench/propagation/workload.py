@@ -15,8 +15,8 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from bench.propagation import programs
-from coordinator import names
-from coordinator.config import core_params, model
+from tiercast_core import names
+from tiercast_core.document import core_params, model
 
 SERVER_BYTES = 1000  # a server with five roles, as an administrator would write it
 ROLES = 5

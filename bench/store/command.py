@@ -15,7 +15,7 @@ import msgspec
 from bench import showing
 from bench.propagation import cpu_load
 from bench.store import counting, etcd, failover, figures, load, ours, weight
-from coordinator.host import event_loop
+from tiercast_core.host import event_loop
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ import msgspec
 
 from bench import measures
 from bench.store import failover, load, weight
-from coordinator.cli.output import printing
+from tiercast_cli.console.output import printing
 
 
 def of(row: msgspec.Struct, foreign: float) -> list[measures.Measure]:

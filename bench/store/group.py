@@ -14,11 +14,11 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from bench.store import ours, service
-from coordinator import names
 from coordinator.store import port
 from coordinator.store.backends import raft
-from coordinator.trust import authority
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.trust import authority
 
 POLL_S = 0.02
 READY_S = 60.0  # a process starts in half a second; a busy machine takes longer

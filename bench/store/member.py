@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Sequence
 
 from bench.store import counting, ours, service
-from coordinator.host import event_loop
+from tiercast_core.host import event_loop
 
 
 async def main(base: pathlib.Path, name: str, broken: Callable[[str, float], None] | None = None) -> None:

@@ -12,10 +12,10 @@ import msgspec
 
 from bench import ports
 from bench.store import counting
-from coordinator import names
 from coordinator.store import commands
 from coordinator.store.backends import raft
-from coordinator.trust import authority, tls
+from tiercast_core import names
+from tiercast_core.trust import authority, tls
 
 CLUSTER = names.ClusterId("bench")
 HOST = "127.0.0.1"

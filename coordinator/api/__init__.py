@@ -1,3 +1,3 @@
 """The HTTP API, the etcd API and the web UI. This package translates requests and responses. Decisions belong in
-`mic`, and the types that clients share in `apitypes`.
+the package of their subject, and the types that clients share in `tiercast.api`.
 """

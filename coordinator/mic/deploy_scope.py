@@ -9,16 +9,16 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator.config import applications, grants, standby
-from coordinator.domains import accounts, scopes, sso
-from coordinator.mic.config import active_grants, kept_source
-from coordinator.mic.programs import role_lookup
-from coordinator.mic.request import context, deploy_rules, permissions
-from coordinator.mic.request.deploy_rules import Subject
-from coordinator.mic.secrets import access
+from coordinator.auth import accounts, scopes, sso
+from coordinator.programs import role_lookup
+from coordinator.releases.revisions import active_grants, kept_source
+from coordinator.request import context, deploy_rules, permissions
+from coordinator.request.deploy_rules import Subject
+from coordinator.secrets import access
 from tiercast import errors
 from tiercast.api import base, routes, stages
 from tiercast.common import wording
+from tiercast_core.document import applications, grants, standby
 
 _SECRET_CHANGES = frozenset({base.Verb.SECRET_PUT, base.Verb.SECRET_ROTATE})
 _SHOWN = 80

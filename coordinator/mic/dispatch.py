@@ -7,12 +7,12 @@ from typing import TypeVar
 import msgspec
 
 from coordinator.mic import deploy_scope
-from coordinator.mic.config import returning
-from coordinator.mic.recovery import last_revision
-from coordinator.mic.request import context, permissions, program_output
-from coordinator.mic.secrets import delivery
-from coordinator.mic.servers import expel, join, renew_certificate
-from coordinator.mic.upgrades import installs
+from coordinator.releases.recovery import last_revision
+from coordinator.releases.revisions import returning
+from coordinator.releases.upgrades import installs
+from coordinator.request import context, permissions, program_output
+from coordinator.secrets import delivery
+from coordinator.servers import expel, join, renew_certificate
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
 from tiercast.common import redaction
@@ -36,7 +36,7 @@ Handler = Callable[[context.RequestContext, context.Caller, msgspec.Struct], Awa
 
 def handler(route: routes.Route) -> Handler:
     module, _, name = route.handler.partition(":")
-    result: Handler = getattr(importlib.import_module(f"coordinator.mic.{module}"), name)
+    result: Handler = getattr(importlib.import_module(f"coordinator.{module}"), name)
     return result
 
 

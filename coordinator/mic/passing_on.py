@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterable
 import anyio
 import msgspec
 
-from coordinator import effects, names
-from coordinator.mic.config import drafts
-from coordinator.mic.state import membership, state
-from coordinator.propagation import coordinator_probe, master
-from coordinator.propagation.parent import requests
-from coordinator.propagation.transfer import encoding
+from coordinator.releases.revisions import drafts
+from coordinator.state import membership, state
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.propagation import coordinator_probe, master
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.transfer import encoding
 
 COME_BACK_S = limits.SILENT_S  # children of a MIC that has ended dial again within two seconds
 POLL_INTERVAL_S = 0.02

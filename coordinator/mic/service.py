@@ -16,45 +16,45 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import names
-from coordinator.config import document_pair
-from coordinator.domains import accounts
-from coordinator.host import logs, ticks
+from coordinator.accounts import domain_roster, login_attempts
+from coordinator.auth import accounts
+from coordinator.keys import history as key_history
+from coordinator.keys import lease_upkeep
 from coordinator.mic import dispatch
-from coordinator.mic.backup import export, losses, memberships
-from coordinator.mic.config import drafts, returning
-from coordinator.mic.holds import verbs
-from coordinator.mic.jobs import collector
-from coordinator.mic.kv import history as key_history
-from coordinator.mic.kv import lease_upkeep
-from coordinator.mic.members import finish
-from coordinator.mic.migration import admin_endpoints
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.old_data import modes
-from coordinator.mic.people import domain_roster, login_attempts
-from coordinator.mic.problems import notifying, of_tokens
-from coordinator.mic.programs import active_roles, followers
-from coordinator.mic.recovery import newer_sites
-from coordinator.mic.remote import sessions as remote_sessions
-from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
-from coordinator.mic.rollout.actions import controller as rollout_controller
-from coordinator.mic.secrets import upkeep
-from coordinator.mic.servers import enroll, public_keys, rotate_keys, ws_certificate
-from coordinator.mic.settings import site_controller
-from coordinator.mic.settings.staged import controller as staged_controller
-from coordinator.mic.state import leadership
-from coordinator.mic.upgrades import interim_revisions, worker_refresh
-from coordinator.mic.views import last_seen, machines
-from coordinator.propagation import master, operations
-from coordinator.propagation.keys import messages as key_messages
-from coordinator.propagation.parent import children, requests
-from coordinator.propagation.protocol import events, join_messages, messages, objects
+from coordinator.programs import active_roles, followers
+from coordinator.programs.jobs import collector
+from coordinator.programs.remote import sessions as remote_sessions
+from coordinator.releases.backup import export, losses, memberships
+from coordinator.releases.holds import verbs
+from coordinator.releases.migration import admin_endpoints
+from coordinator.releases.recovery import newer_sites
+from coordinator.releases.revisions import drafts, returning
+from coordinator.releases.rollout.actions import controller as rollout_controller
+from coordinator.releases.upgrades import interim_revisions, worker_refresh
+from coordinator.request import authentication, context, controllers, freshness, permissions, store_loss
+from coordinator.secrets import upkeep
+from coordinator.servers import enroll, public_keys, rotate_keys, ws_certificate
+from coordinator.servers.members import finish
+from coordinator.settings import site_controller
+from coordinator.settings.staged import controller as staged_controller
+from coordinator.state import leadership
+from coordinator.status import last_seen, machines
+from coordinator.status.problems import notifying, of_tokens
 from coordinator.store import port
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base, readers
 from tiercast.api import kv as kv_types
 from tiercast.common import limits, redaction
+from tiercast_core import names
+from tiercast_core.document import document_pair
+from tiercast_core.host import logs, ticks
+from tiercast_core.propagation import master, operations
+from tiercast_core.propagation.keys import messages as key_messages
+from tiercast_core.propagation.parent import children, requests
+from tiercast_core.propagation.protocol import events, join_messages, messages, objects
+from tiercast_core.support import connection_errors
 
 RETIRE_CHECK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})

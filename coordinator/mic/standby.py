@@ -6,9 +6,9 @@ all coordinators, in case the child does not know them yet, and contains nothing
 
 from collections.abc import Callable
 
-from coordinator import names
-from coordinator.propagation import coordinator_probe
-from coordinator.propagation.protocol import events, messages, objects
+from tiercast_core import names
+from tiercast_core.propagation import coordinator_probe
+from tiercast_core.propagation.protocol import events, messages, objects
 
 AGAIN_S = 1.0  # a takeover takes some seconds; a child that knows only this MIC retries at this interval
 _IDLE_S = 3600.0

@@ -8,27 +8,19 @@ import math
 import anyio.to_thread
 import msgspec
 
-from coordinator.config import expansion, model
-from coordinator.host import logs
+from coordinator.accounts import login_attempts
+from coordinator.keys import lease_upkeep
 from coordinator.mic import service
-from coordinator.mic.kv import lease_upkeep
 from coordinator.mic.old_data import migrations, modes
-from coordinator.mic.people import login_attempts
-from coordinator.mic.request import context
-from coordinator.mic.state import (
-    bootstrap,
-    chunks,
-    high_water_mark,
-    keys,
-    leadership,
-    records,
-    state,
-)
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective
+from coordinator.request import context
+from coordinator.state import bootstrap, chunks, high_water_mark, keys, leadership, records, state
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core.document import expansion, model
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import effective
 
 _LOG = logs.Log("mic")
 

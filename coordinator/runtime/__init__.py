@@ -1,3 +1,1 @@
-"""Assembles the components into roles and local commands, and contains the site relay. Only this package selects a
-store backend.
-"""
+"""Assembles the components into the roles `mic`, `dc` and `ws`. Only this package selects a store backend."""

@@ -3,12 +3,12 @@
 import pathlib
 from collections.abc import Callable
 
-from coordinator import names, role
-from coordinator.artifacts import store
-from coordinator.config import artifact_references, expansion, release_labels
-from coordinator.hop.artifacts import artifact_cache, download
-from coordinator.propagation import mirror
 from coordinator.runtime import server_state
+from tiercast_core import names, role
+from tiercast_core.artifacts import store
+from tiercast_core.document import artifact_references, expansion, release_labels
+from tiercast_core.hop.artifacts import artifact_cache, download
+from tiercast_core.propagation import mirror
 
 
 def pinned_digests(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:

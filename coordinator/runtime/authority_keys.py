@@ -12,19 +12,19 @@ import functools
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, names
-from coordinator.config import core_params, topology
-from coordinator.host import logs
-from coordinator.mic.request import context
-from coordinator.mic.servers import rotate_keys
-from coordinator.mic.state import keys
-from coordinator.mic.state import membership as state_membership
-from coordinator.propagation import mirror
-from coordinator.propagation.parent import authorization
+from coordinator.request import context
 from coordinator.runtime import server_state
+from coordinator.servers import rotate_keys
+from coordinator.state import keys
+from coordinator.state import membership as state_membership
 from coordinator.store import membership, port
-from coordinator.trust import authority, certificates, sealing, signing
 from tiercast import errors
+from tiercast_core import effects, names
+from tiercast_core.document import core_params, topology
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.parent import authorization
+from tiercast_core.trust import authority, certificates, sealing, signing
 
 PIN_S = 2.0  # shorter than the time after which a server reports the use of its new key
 

@@ -12,13 +12,13 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.hop import ledger, mic_client
-from coordinator.host import disk, ticks
-from coordinator.propagation import mirror
 from coordinator.runtime import server_state
-from coordinator.trust import authority, signing
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core.hop import ledger, mic_client
+from tiercast_core.host import disk, ticks
+from tiercast_core.propagation import mirror
+from tiercast_core.trust import authority, signing
 
 POLL_INTERVAL_S = 2.0  # shorter than the time after which a server reports the use of its new key
 

@@ -2,10 +2,10 @@
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import expansion
-from coordinator.propagation import site_reader
-from coordinator.support import dns_names
+from tiercast_core import role
+from tiercast_core.document import expansion
+from tiercast_core.propagation import site_reader
+from tiercast_core.support import dns_names
 
 
 def from_document(context: role.Context, body: bytes) -> tuple[str, ...]:

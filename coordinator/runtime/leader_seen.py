@@ -10,8 +10,8 @@ import contextlib
 import os
 import pathlib
 
-from coordinator import effects
 from tiercast.common import limits
+from tiercast_core import effects
 
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable

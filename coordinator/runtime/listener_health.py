@@ -4,9 +4,9 @@ from collections.abc import Collection
 
 import anyio
 
-from coordinator import role
-from coordinator.host import error_count
-from coordinator.support import connection_errors
+from tiercast_core import role
+from tiercast_core.host import error_count
+from tiercast_core.support import connection_errors
 
 
 class ListenerHealth:

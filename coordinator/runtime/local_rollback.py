@@ -9,12 +9,12 @@ Invariant: the audit log records the rollback under the name `local root`, even 
 
 import msgspec
 
-from coordinator.config import document_pair
-from coordinator.mic.config import progress_views
-from coordinator.mic.request import context, rollout_history
-from coordinator.mic.rollout import submit
+from coordinator.releases.revisions import progress_views
+from coordinator.releases.rollout import submit
+from coordinator.request import context, rollout_history
 from tiercast import errors
 from tiercast.api import base
+from tiercast_core.document import document_pair
 
 NAME = "local root"
 VERB = "server.rollback"

@@ -11,18 +11,18 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import topology
-from coordinator.hop import claims, credentials, driver, ledger
-from coordinator.host import disk, logs
-from coordinator.propagation import mirror, site_reader
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.parent import publisher
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import authority, certificates, signing
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import effects, names, role
+from tiercast_core.document import topology
+from tiercast_core.hop import claims, credentials, driver, ledger
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation import mirror, site_reader
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.parent import publisher
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import authority, certificates, signing
 
 RETRY_AFTER_S = 0.5  # children of a stopping role reconnect at once: by then its successor usually listens
 

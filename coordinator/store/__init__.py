@@ -1,5 +1,5 @@
 """The key-value store with etcd's semantics: its commands, its pure state machine and its interface (`port`). The
-meaning of the coordinator's keys belongs in `mic.state`.
+meaning of the coordinator's keys belongs in `coordinator.state`.
 
 The interface intentionally differs from etcd in these points:
 

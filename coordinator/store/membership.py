@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import names
-from coordinator.support import dns_names
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.support import dns_names
 
 TOKEN_BYTES = 8
 

@@ -14,9 +14,9 @@ from typing import Protocol, Self, TypeVar, runtime_checkable
 
 import msgspec
 
-from coordinator import names
 from coordinator.store import commands
 from tiercast import errors
+from tiercast_core import names
 
 R = TypeVar("R")
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation.protocol import messages
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation.protocol import messages
 
 OUTCOMES = (messages.Outcome.OK, messages.Outcome.REFUSED, messages.Outcome.FAILED)
 """The outcomes, ordered from best to worst."""

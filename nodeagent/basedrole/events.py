@@ -9,11 +9,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import artifact_references, expansion, long_stops
 from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
 from tiercast.common import limits
+from tiercast_core import names, role
+from tiercast_core.document import artifact_references, expansion, long_stops
 
 
 class DesiredRole(msgspec.Struct, frozen=True):

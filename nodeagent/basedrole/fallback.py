@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import leases, references, secret_references
 from nodeagent.basedrole import events
+from tiercast_core.document import leases, references, secret_references
 
 _FAILOVER = ("standby", "synced", "promote", "position")
 

@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import active_references, expansion, model, topology
-from coordinator.propagation import mirror, operations, site_reader
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events as protocol_events
-from coordinator.propagation.protocol import messages
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from nodeagent.basedrole import acks, events
+from tiercast_core import names, role
+from tiercast_core.document import active_references, expansion, model, topology
+from tiercast_core.propagation import mirror, operations, site_reader
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events as protocol_events
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 
 class Configure(msgspec.Struct, frozen=True):

@@ -14,10 +14,10 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.host import logs, ticks
 from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state, start_gate
 from nodeagent.supervision import secret_cache
+from tiercast_core import effects, names, role
+from tiercast_core.host import logs, ticks
 
 log = logs.Log("basedrole.host")
 HEALTH_POLL_S = 1.0  # changes of health that a role does not announce are detected within this time

@@ -17,11 +17,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import long_stops
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, outage, role_state
 from nodeagent.supervision import stop_order
+from tiercast_core import names, role
+from tiercast_core.document import long_stops
+from tiercast_core.propagation.protocol import messages
 
 
 class Machine:

@@ -5,9 +5,9 @@ of settings. Any other outage is unplanned, and so is one in which the role fail
 serves again.
 """
 
-from coordinator import role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import role_state
+from tiercast_core import role
+from tiercast_core.propagation.protocol import messages
 
 NOTICE_S = 5.0  # most starts are faster, and reporting each of them would enlarge every ack
 SLACK_S = 30.0  # a start is slow if it takes this much longer than twice the role's longest start

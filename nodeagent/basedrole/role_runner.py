@@ -12,13 +12,13 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import long_stops, secret_references
-from coordinator.host import logs, own_packages
-from coordinator.support import masking
 from nodeagent.basedrole import events
 from nodeagent.supervision import machine_errors, role_errors
 from tiercast.common import limits, redaction
+from tiercast_core import effects, names, role
+from tiercast_core.document import long_stops, secret_references
+from tiercast_core.host import logs, own_packages
+from tiercast_core.support import masking
 
 log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S

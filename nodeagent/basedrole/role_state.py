@@ -31,11 +31,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import long_stops, references, secret_references
-from coordinator.propagation.protocol import ack_bounds, messages
 from nodeagent.basedrole import events, fallback
 from tiercast.common import backoff, durations, limits
+from tiercast_core import names, role
+from tiercast_core.document import long_stops, references, secret_references
+from tiercast_core.propagation.protocol import ack_bounds, messages
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
 STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")

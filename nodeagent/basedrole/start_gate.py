@@ -3,12 +3,12 @@
 import pathlib
 from collections.abc import Iterable
 
-from coordinator import names, role
-from coordinator.artifacts import store
-from coordinator.config import secret_references
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events
 from nodeagent.supervision import secret_cache
+from tiercast_core import names, role
+from tiercast_core.artifacts import store
+from tiercast_core.document import secret_references
+from tiercast_core.propagation.protocol import messages
 
 POLL_INTERVAL_S, MAX_POLL_INTERVAL_S = 0.1, 1.0
 

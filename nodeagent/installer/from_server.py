@@ -1,7 +1,7 @@
 """The program that the line of `tiercast token create --install` fetches, verifies and runs.
 
 The coordinator appends a call of `main`. The program downloads the release as one stream, which consists of the index
-and then the files, starting with the installer. `coordinator.hop.artifacts.installs` is the other end.
+and then the files, starting with the installer. `tiercast_core.hop.artifacts.installs` is the other end.
 
 Invariant: no downloaded code runs before its digest has been checked.
 """

@@ -47,7 +47,7 @@ SYSTEMD, UNITS = pathlib.Path("/run/systemd/system"), pathlib.Path("/etc/systemd
 START_S = 120.0
 _READ_BYTES = 1024 * 1024
 _SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
-_COMMAND = "import sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n"
+_COMMAND = "import sys\nfrom tiercast_cli.start import main\n\nsys.exit(main())\n"
 _LAUNCHER_STUB = '''"""Runs the launcher of the version whose Python runs this file."""
 import sys
 

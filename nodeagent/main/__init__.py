@@ -1,1 +1,1 @@
-"""The entry points of a server's processes, and the `tiercast server` commands that need no coordinator."""
+"""The entry points of a server's processes, and the work behind the local `tiercast server` commands."""

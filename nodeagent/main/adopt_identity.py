@@ -5,10 +5,10 @@ without starting the server. Only the installer of a prepared file runs it.
 import os
 import sys
 
-from coordinator.trust import authority
 from nodeagent.main import run_server
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core.trust import authority
 
 if __name__ == "__main__":
     os.umask(0o077)

@@ -16,12 +16,12 @@ import time
 
 import msgspec
 
-from coordinator import effects
-from coordinator.host import machine_addresses
-from coordinator.support import dns_names
 from nodeagent.main import join_client
 from tiercast import errors
 from tiercast.common import endpoints, limits, redaction, settings
+from tiercast_core import effects
+from tiercast_core.host import machine_addresses
+from tiercast_core.support import dns_names
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 PORTS = {

@@ -8,12 +8,12 @@ import socket
 import threading
 from collections.abc import Callable
 
-from coordinator import names
-from coordinator.host import disk, lock
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.trust import authority
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
+from tiercast_core import names
+from tiercast_core.host import disk, lock
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.trust import authority
 
 SOCKET = "shell"  # the module `shell` has the same constant, but its import would double the cost of a liveness probe
 TIMEOUT_S = 35.0  # longer than a relayed request may take
@@ -33,7 +33,7 @@ def request_with_code(
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connected:
             connected.settimeout(TIMEOUT_S)
             if connected.connect_ex(path):
-                from coordinator.host import unix_socket  # noqa: PLC0415 it loads asyncio
+                from tiercast_core.host import unix_socket  # noqa: PLC0415 it loads asyncio
 
                 unix_socket.connect(connected, path, layout.root)
             return _ask(connected, cluster, verb, data)

@@ -16,10 +16,10 @@ import sys
 
 import msgspec
 
-from coordinator import effects
-from coordinator.support import syscalls
 from nodeagent.main import immortal, preload
 from nodeagent.supervision import fork_client, fork_protocol, process_title
+from tiercast_core import effects
+from tiercast_core.support import syscalls
 
 
 def fork_from_agent(directory: str, *, for_development: bool = False) -> list[str] | None:

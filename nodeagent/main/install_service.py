@@ -15,12 +15,12 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator.artifacts import release
-from coordinator.host import lock
 from nodeagent.main import systemd_unit
 from nodeagent.supervision import control_group
 from tiercast import errors
 from tiercast.common import atomic_file, settings
+from tiercast_core.artifacts import release
+from tiercast_core.host import lock
 
 SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 

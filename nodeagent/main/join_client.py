@@ -14,13 +14,13 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from coordinator import names
-from coordinator.hop import streams
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import join_lines, tls
 from tiercast import errors
 from tiercast.common import endpoints, limits, redaction
 from tiercast.connection import http_proxy
+from tiercast_core import names
+from tiercast_core.hop import streams
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import join_lines, tls
 
 _Outcome = TypeVar("_Outcome")
 

@@ -14,15 +14,15 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, names
-from coordinator.host import disk, proxy_setting, staging
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import join_messages, objects
-from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
 from tiercast import errors
 from tiercast.common import backoff, limits, redaction, settings, wording
 from tiercast.connection import http_proxy
+from tiercast_core import effects, names
+from tiercast_core.host import disk, proxy_setting, staging
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import join_messages, objects
+from tiercast_core.trust import authority, certificates, join_lines, signing
 
 KEY_FILE = "joining/server.key"
 LINE_FILE = "identity/line"

@@ -17,17 +17,17 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import names
-from coordinator.artifacts import store
-from coordinator.hop import claims
-from coordinator.host import disk, lock, machine_record, safe_files, staging
-from coordinator.propagation.parent import authorization, requests
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
 from nodeagent.supervision import memory_directory, saved_settings, stop_deadline
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings, wording
+from tiercast_core import names
+from tiercast_core.artifacts import store
+from tiercast_core.hop import claims
+from tiercast_core.host import disk, lock, machine_record, safe_files, staging
+from tiercast_core.propagation.parent import authorization, requests
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import authority, join_lines
 
 LEFT_FILE = "identity/left"
 """The file that records the coordinator's response to `server leave`. Once the file exists, the coordinator need

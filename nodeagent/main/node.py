@@ -13,11 +13,6 @@ import signal
 import anyio
 import anyio.abc
 
-from coordinator import role
-from coordinator.config import active_references
-from coordinator.hop import driver, resolver
-from coordinator.host import disk, event_loop, logs, role_types, ticks
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import (
     active_state,
@@ -36,6 +31,11 @@ from nodeagent.supervision import (
 )
 from tiercast import errors
 from tiercast.common import clock, limits, settings
+from tiercast_core import role
+from tiercast_core.document import active_references
+from tiercast_core.hop import driver, resolver
+from tiercast_core.host import disk, event_loop, logs, role_types, ticks
+from tiercast_core.propagation.protocol import messages
 
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0

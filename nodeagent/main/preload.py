@@ -13,19 +13,19 @@ import anyio
 import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
-from coordinator import effects
-from coordinator.host import event_loop, procfs
-from coordinator.support import syscalls
 from nodeagent.basedrole import events
 from nodeagent.main import immortal, node
 from nodeagent.roles import process_params
 from nodeagent.supervision import ready_marks, spec
 from tiercast.api import program_messages
 from tiercast.common import clock
+from tiercast_core import effects
+from tiercast_core.host import event_loop, procfs
+from tiercast_core.support import syscalls
 
 MODULES = (
     "anyio._backends._asyncio",
-    "coordinator.runtime.types",
+    "coordinator.role_types",
     "nodeagent.roles.greeter_type",
     "nodeagent.roles.job_type",
     "nodeagent.roles.process",
@@ -33,7 +33,7 @@ MODULES = (
 )
 """The modules to load in advance, which each worker process would otherwise import after its start."""
 AGENT_MODULES = (
-    "coordinator.runtime.relay.ic",
+    "coordinator.ic.ic",
     "cryptography.hazmat.backends.openssl.backend",
     "encodings.idna",
 )

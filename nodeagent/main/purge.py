@@ -17,8 +17,6 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator.artifacts import release
-from coordinator.host import lock, procfs
 from nodeagent.installer import install, launcher
 from nodeagent.main import install_service, leave_system, stop_server
 from nodeagent.servershell.old_data import program_data, start_check
@@ -26,6 +24,8 @@ from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import memory_directory, unreviewed_roles
 from tiercast import errors
 from tiercast.common import settings, wording
+from tiercast_core.artifacts import release
+from tiercast_core.host import lock, procfs
 
 SERVER = (
     *leave_system.DELETED,

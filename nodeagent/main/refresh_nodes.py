@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import long_stops
 from tiercast import errors
 from tiercast.common import clock, limits
+from tiercast_core.document import long_stops
 
 POLL_INTERVAL_S = 0.5
 NODE_S = limits.NODE_STOP_TIMEOUT_S + limits.READY_TIMEOUT_S

@@ -8,12 +8,12 @@ signature is valid.
 
 import msgspec
 
-from coordinator.hop import ledger
-from coordinator.host import disk, logs
-from coordinator.propagation import mirror
-from coordinator.trust import authority, signing
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation import mirror
+from tiercast_core.trust import authority, signing
 
 JOINED = msgspec.json.Decoder(tuple[tuple[str, int], ...])
 _HINT = "restore identity/ from a backup, or join the server again"

@@ -14,12 +14,6 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, names
-from coordinator.hop import credentials, driver, resolver, restore_guard
-from coordinator.host import disk, event_loop, lock, logs, proxy_setting, ticks
-from coordinator.propagation.protocol import events, server_status
-from coordinator.support import syscalls
-from coordinator.trust import authority, certificates, signing
 from nodeagent.installer import launcher as installer_launcher
 from nodeagent.main import disk_space, join_client, leave_system, repair_identity, reserve, service_manager, worker_logs
 from nodeagent.servershell import shell
@@ -29,6 +23,12 @@ from nodeagent.servershell.upgrades import installation
 from nodeagent.supervision import child_setup, default_user, fork_client, launcher
 from tiercast import errors
 from tiercast.common import clock, redaction, settings, wording
+from tiercast_core import effects, names
+from tiercast_core.hop import credentials, driver, resolver, restore_guard
+from tiercast_core.host import disk, event_loop, lock, logs, proxy_setting, ticks
+from tiercast_core.propagation.protocol import events, server_status
+from tiercast_core.support import syscalls
+from tiercast_core.trust import authority, certificates, signing
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
 REFILL_S = 600.0  # between two attempts to complete the reserve of disk space

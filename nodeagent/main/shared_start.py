@@ -21,11 +21,11 @@ import time
 from collections.abc import Mapping
 from typing import NoReturn
 
-from coordinator.support import syscalls
 from nodeagent.supervision import fork_protocol, process_title
+from tiercast_core.support import syscalls
 
 COMMAND, DEV_COMMAND = "server-agent", "dev-agent"
-COMMAND_LINE = "coordinator.cli.main"
+COMMAND_LINE = "tiercast_cli.main"
 """The module that reports errors. The agent loads it only after an error, because it needs almost 2 MiB."""
 _NOT_RESTORABLE = re.compile(r"PYTHON(?!DONTWRITEBYTECODE$|UNBUFFERED$)|LD_|GLIBC_|MALLOC_|OPENSSL_|CRYPTOGRAPHY_|$")
 """Matches the environment variables that Python or a library reads as it loads, and a variable without a name."""

@@ -9,16 +9,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.config import topology
-from coordinator.hop import ledger
-from coordinator.host import disk, event_loop, lock, process_tree
-from coordinator.propagation import site_reader
 from nodeagent.main import control_client
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import restart_notice
 from nodeagent.supervision import launcher, orphans, spec, stop_deadline, stop_order
 from tiercast import errors
 from tiercast.common import limits, settings, wording
+from tiercast_core.document import topology
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk, event_loop, lock, process_tree
+from tiercast_core.propagation import site_reader
 
 POLL_INTERVAL_S = 0.05
 

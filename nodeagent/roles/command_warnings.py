@@ -8,8 +8,8 @@ import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from coordinator import role
 from tiercast.common import redaction
+from tiercast_core import role
 
 Place = tuple[str | int, ...]
 

@@ -7,9 +7,9 @@ accepted.
 import anyio
 import anyio.abc
 
-from coordinator import role
 from nodeagent.roles import durations, greeter_params, ports
 from tiercast.common import limits
+from tiercast_core import role
 
 WRITE_TIMEOUT_S = 5.0
 

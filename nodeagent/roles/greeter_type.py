@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from coordinator import names, role
 from nodeagent.roles import greeter_params
+from tiercast_core import names, role
 
 
 def _load() -> Callable[[], role.Role]:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import references
 from nodeagent.roles import process_type
 from nodeagent.roles.jobs import params
+from tiercast_core import role
+from tiercast_core.document import references
 
 
 def _load() -> Callable[[], role.Role]:

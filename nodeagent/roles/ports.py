@@ -6,9 +6,9 @@ import errno
 import socket
 import struct
 
-from coordinator import role
-from coordinator.host import procfs
 from tiercast.common import redaction
+from tiercast_core import role
+from tiercast_core.host import procfs
 
 CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 

@@ -7,9 +7,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from coordinator import role
 from nodeagent.roles import durations
 from tiercast.common import settings
+from tiercast_core import role
 
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]

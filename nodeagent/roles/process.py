@@ -18,8 +18,6 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator import effects, role
-from coordinator.host import logs, program_problems, ticks
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,
@@ -41,6 +39,9 @@ from nodeagent.roles.programs import (
 )
 from nodeagent.supervision import exits, machine, orphans, saved_settings, supervisor
 from tiercast.common import limits, redaction, wording
+from tiercast_core import effects, role
+from tiercast_core.host import logs, ticks
+from tiercast_core.settings import program_problems
 
 DRIFT_INTERVAL_S = 10.0
 PROBLEM_INTERVAL_S = 10.0  # a failure that the next few attempts overcome is no problem

@@ -9,12 +9,12 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import artifact_references, render_check
-from coordinator.host import settings_variables
 from nodeagent.roles import command_warnings, durations, placeholders, probe_params, secret_params
 from tiercast import errors
 from tiercast.common import limits, units
+from tiercast_core import role
+from tiercast_core.document import artifact_references, render_check
+from tiercast_core.settings import settings_variables
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DATA_DIRECTORY = re.compile(r"(\{state\}(?=/|$)|/)([^{}\0]|\{(role|server|site)\})*")

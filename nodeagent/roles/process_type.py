@@ -5,8 +5,8 @@ This module is cheap to import: it loads only what validation, placement and pla
 
 from collections.abc import Callable
 
-from coordinator import effects, names, role
 from nodeagent.roles import process_params
+from tiercast_core import effects, names, role
 
 
 def _load() -> Callable[[], role.Role]:

@@ -10,10 +10,10 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import secret_references
 from nodeagent.roles import placeholders
 from tiercast.common import limits
+from tiercast_core import role
+from tiercast_core.document import secret_references
 
 PATH, VALUE = "secret", secret_references.VALUE
 """The two placeholders for a secret: `{secret:db}` is the path of its file, and `{secret_value:db}` is its value."""

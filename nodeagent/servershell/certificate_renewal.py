@@ -17,15 +17,15 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.hop import credentials, driver
-from coordinator.host import disk, logs, ticks
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import authority, certificate_renewal, certificates, signing
 from nodeagent.servershell import core
 from nodeagent.servershell.monitoring import status
 from tiercast import errors
 from tiercast.common import backoff, redaction, settings
+from tiercast_core.hop import credentials, driver
+from tiercast_core.host import disk, logs, ticks
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import authority, certificate_renewal, certificates, signing
 
 POLL_INTERVAL_S = 1.0  # while a renewal is due
 IDLE_POLL_FACTOR = 4  # otherwise only the clocks can change without a notification

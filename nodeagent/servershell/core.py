@@ -17,14 +17,6 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names, program
-from coordinator.config import expansion, site_heartbeat
-from coordinator.propagation import mirror, operations, site_reader
-from coordinator.propagation.child import object_verifier, prepared_body, subscriber
-from coordinator.propagation.parent import authorization, publisher, requests
-from coordinator.propagation.protocol import events as protocol_events
-from coordinator.propagation.protocol import messages, objects, server_status
-from coordinator.propagation.transfer import encoding
 from nodeagent.servershell import acks, events, placement, routing, server_ack
 from nodeagent.servershell.monitoring import status
 from nodeagent.servershell.restarts import running_set, scheduler
@@ -33,6 +25,14 @@ from nodeagent.servershell.workers import copy_turns, node, node_set, worker_exc
 from tiercast import errors
 from tiercast.api import group_states
 from tiercast.common import limits
+from tiercast_core import names, program
+from tiercast_core.document import expansion, site_heartbeat
+from tiercast_core.propagation import mirror, operations, site_reader
+from tiercast_core.propagation.child import object_verifier, prepared_body, subscriber
+from tiercast_core.propagation.parent import authorization, publisher, requests
+from tiercast_core.propagation.protocol import events as protocol_events
+from tiercast_core.propagation.protocol import messages, objects, server_status
+from tiercast_core.propagation.transfer import encoding
 
 Input = protocol_events.Input | events.NodeInput
 Output = (
@@ -160,7 +160,7 @@ class Shell:
 
     @property
     def expanded(self) -> expansion.Expanded | None:
-        """The site's excerpt (see `config.excerpts`) that shows each role as its application runs it, or None if the
+        """The site's excerpt (see `document.excerpts`) that shows each role as its application runs it, or None if the
         server has no document.
         """
         return self.revisions.expanded(self.admission)

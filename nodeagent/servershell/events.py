@@ -5,11 +5,11 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import applications, topology
-from coordinator.propagation import revision_package
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import activity, effective, rotation_progress
+from tiercast_core import effects, names
+from tiercast_core.document import applications, topology
+from tiercast_core.propagation import revision_package
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import activity, effective, rotation_progress
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):

@@ -13,13 +13,13 @@ from collections.abc import Callable, Sequence
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, names
-from coordinator.host import logs, ticks
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import core, events
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import job_folder
 from tiercast.common import limits, redaction
+from tiercast_core import effects, names
+from tiercast_core.host import logs, ticks
+from tiercast_core.propagation.protocol import messages
 
 _LOG = logs.Log("servershell")
 POLL_INTERVAL_S = 4.0  # a process exits if it was idle at two checks in a row, so a series of requests needs one start

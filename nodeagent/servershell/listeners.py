@@ -10,13 +10,13 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import names
-from coordinator.config import expansion, model, topology
-from coordinator.hop import former_addresses
-from coordinator.host import logs
-from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import limits, redaction
+from tiercast_core import names
+from tiercast_core.document import expansion, model, topology
+from tiercast_core.hop import former_addresses
+from tiercast_core.host import logs
+from tiercast_core.support import dns_names
 
 RETRY_S = 5.0
 _LOG = logs.Log("servershell")

@@ -5,16 +5,16 @@ from collections.abc import Iterable
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import secret_references
-from coordinator.hop import streams
-from coordinator.propagation import revision_package
-from coordinator.propagation.protocol import messages, objects
-from coordinator.trust import peers
 from nodeagent.servershell import core
 from nodeagent.servershell.restarts import rotation, running
 from nodeagent.servershell.workers import node as worker_node
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import secret_references
+from tiercast_core.hop import streams
+from tiercast_core.propagation import revision_package
+from tiercast_core.propagation.protocol import messages, objects
+from tiercast_core.trust import peers
 
 
 class PeerInfoProvider:

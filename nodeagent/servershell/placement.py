@@ -4,9 +4,9 @@ The module is pure.
 A server that the document does not list runs no worker process, but still has parents to connect to.
 """
 
-from coordinator.config import expansion, rollout_settings, topology
-from coordinator.propagation.protocol import events, objects
 from tiercast.common import limits
+from tiercast_core.document import expansion, rollout_settings, topology
+from tiercast_core.propagation.protocol import events, objects
 
 
 def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None) -> bool:

@@ -6,11 +6,11 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, names
-from coordinator.hop import claims
-from coordinator.host import logs, machine_record
-from coordinator.propagation.child import subscriber
 from tiercast.common import limits, redaction
+from tiercast_core import effects, names
+from tiercast_core.hop import claims
+from tiercast_core.host import logs, machine_record
+from tiercast_core.propagation.child import subscriber
 
 STEP_S = 600.0
 _LOG = logs.Log("servershell")

@@ -6,14 +6,14 @@ machine, or passed on unchanged as `requests.RequestReceived`.
 
 from typing import Any, cast
 
-from coordinator import names
-from coordinator.propagation import operations
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import publisher, requests
-from coordinator.propagation.protocol import messages, orders
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_refresh, node_set, replacement
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import publisher, requests
+from tiercast_core.propagation.protocol import messages, orders
 
 Output = requests.Output | events.NodeInput | events.RenewCertificate | events.FailoverDecisionsReceived
 

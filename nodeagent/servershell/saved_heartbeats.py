@@ -5,11 +5,11 @@ server agent.
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.host import logs, ticks
-from coordinator.propagation import store_signs
-from coordinator.trust import signing
 from tiercast.common import redaction
+from tiercast_core import effects
+from tiercast_core.host import logs, ticks
+from tiercast_core.propagation import store_signs
+from tiercast_core.trust import signing
 
 FILE = "heartbeats"
 SAVE_S = 60.0  # a busy store has a new position every second, which would wear out a small server's flash memory

@@ -8,17 +8,17 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator import role as role_contract
-from coordinator.config import applications
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.protocol import by_application, messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.restarts import joining, running, running_set
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core import role as role_contract
+from tiercast_core.document import applications
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.protocol import by_application, messages
 
 _Nodes = Mapping[names.NodeName, node.Node]
 

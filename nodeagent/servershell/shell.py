@@ -19,27 +19,6 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import topology
-from coordinator.hop import (
-    credentials,
-    driver,
-    enrollment,
-    former_addresses,
-    ledger,
-    parent_requests,
-    streams,
-    voter_links,
-)
-from coordinator.host import disk, logs, procfs, role_types, ticks
-from coordinator.propagation import mirror, operations, stopwatch
-from coordinator.propagation.child import prepared_body, subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import effective, join_messages, messages
-from coordinator.propagation.protocol import events as protocol_events
-from coordinator.propagation.transfer import encoding
-from coordinator.support import connection_errors, machine_metrics
-from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
     core,
@@ -97,6 +76,27 @@ from nodeagent.supervision import (
 from tiercast import errors
 from tiercast.api import machine_facts, measurements
 from tiercast.common import atomic_file, limits, redaction, settings
+from tiercast_core import effects, names, role
+from tiercast_core.document import topology
+from tiercast_core.hop import (
+    credentials,
+    driver,
+    enrollment,
+    former_addresses,
+    ledger,
+    parent_requests,
+    streams,
+    voter_links,
+)
+from tiercast_core.host import disk, logs, procfs, role_types, ticks
+from tiercast_core.propagation import mirror, operations, stopwatch
+from tiercast_core.propagation.child import prepared_body, subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import effective, join_messages, messages
+from tiercast_core.propagation.protocol import events as protocol_events
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.support import connection_errors, machine_metrics
+from tiercast_core.trust import authority, signing
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"

@@ -7,17 +7,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.config import release_labels
-from coordinator.config.artifact_references import Reference
-from coordinator.host import logs
-from coordinator.propagation import interim
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import releases, server_needs
 from nodeagent.servershell.old_data import start_check
 from nodeagent.servershell.upgrades import installation, upgrade
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects
+from tiercast_core.document import release_labels
+from tiercast_core.document.artifact_references import Reference
+from tiercast_core.host import logs
+from tiercast_core.propagation import interim
 
 BUSY_S, IDLE_S = 0.5, 3.0
 AGAIN_S = 60.0  # between two attempts to install a version, for example on a full disk

@@ -11,9 +11,9 @@ import pwd
 
 import msgspec
 
-from coordinator import role
-from coordinator.host import logs, safe_files
 from tiercast.common import wording
+from tiercast_core import role
+from tiercast_core.host import logs, safe_files
 
 _LOG = logs.Log("process")
 

@@ -20,10 +20,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import active_references, standby
-from coordinator.host import process_tree, procfs, safe_files
 from tiercast.common import atomic_file
+from tiercast_core import effects, names
+from tiercast_core.document import active_references, standby
+from tiercast_core.host import process_tree, procfs, safe_files
 
 FOLDER = "active"
 FOLLOWED = "active.json"

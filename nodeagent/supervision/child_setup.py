@@ -14,10 +14,10 @@ import subprocess
 import termios
 from collections.abc import Callable, Sequence
 
-from coordinator import effects
-from coordinator.host import safe_files
-from coordinator.support import syscalls
 from tiercast.common import redaction
+from tiercast_core import effects
+from tiercast_core.host import safe_files
+from tiercast_core.support import syscalls
 
 PR_SET_PDEATHSIG = 1
 _IOPRIO_WHO_PROCESS = 1

@@ -11,7 +11,7 @@ import stat
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from coordinator.host import safe_files
+from tiercast_core.host import safe_files
 
 MARKER_COPY = ".tiercast-marker"
 ENTRIES = 2000

@@ -7,7 +7,7 @@ import os
 
 import msgspec
 
-from coordinator.host import safe_files
+from tiercast_core.host import safe_files
 
 MAX_BYTES = 64 * 1024 * 1024
 """More than any file that Tiercast writes. A larger file is the program's own, and is not read."""

@@ -9,8 +9,8 @@ import pathlib
 
 import anyio
 
-from coordinator.host import ticks
-from coordinator.support import syscalls
+from tiercast_core.host import ticks
+from tiercast_core.support import syscalls
 
 _MOVED_TO, _DELETE, _CLOSE_WRITE = 0x80, 0x200, 0x8
 _EVENT_BYTES = 16 * 1024

@@ -19,10 +19,10 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator import effects
-from coordinator.host import logs, process_tree, procfs
 from nodeagent.supervision import fork_protocol, launcher, output
 from tiercast.common import limits, redaction
+from tiercast_core import effects
+from tiercast_core.host import logs, process_tree, procfs
 
 _LOG = logs.Log("servershell")
 IDLE_S = 30.0

@@ -19,9 +19,9 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator.config import standby
-from coordinator.host import safe_files
 from nodeagent.supervision import active_state, data_files
+from tiercast_core.document import standby
+from tiercast_core.host import safe_files
 
 MARKER = "files/.data"
 PLANNED_STOP = "files/.stopped"

@@ -17,8 +17,8 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator.host import disk
 from tiercast.api import job_messages
+from tiercast_core.host import disk
 
 DIRECTORY = "jobs"
 REQUESTS_REMEMBERED = 256  # the coordinator repeats a request only until it has been confirmed

@@ -20,10 +20,10 @@ import subprocess
 
 import anyio
 
-from coordinator import effects
-from coordinator.host import process_tree, procfs, safe_files
-from coordinator.support import syscalls
 from nodeagent.supervision import child_setup, output
+from tiercast_core import effects
+from tiercast_core.host import process_tree, procfs, safe_files
+from tiercast_core.support import syscalls
 
 SWEEPS = 5  # rounds of killing a group that may fork meanwhile
 REMEMBERED_EXITS = 256

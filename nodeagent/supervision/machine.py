@@ -14,8 +14,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import effects
 from tiercast.common import backoff, limits
+from tiercast_core import effects
 
 SIGTERM = 15
 SIGKILL = 9

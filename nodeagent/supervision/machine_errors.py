@@ -7,8 +7,8 @@ Such an error rejects a change without stopping the running program, and the cha
 import errno
 import os
 
-from coordinator import role
 from tiercast import errors
+from tiercast_core import role
 
 CODES = {
     **errors.LACKS,

@@ -19,10 +19,10 @@ import stat
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from coordinator import effects
-from coordinator.host import safe_files
-from coordinator.support import syscalls
 from tiercast.common import redaction
+from tiercast_core import effects
+from tiercast_core.host import safe_files
+from tiercast_core.support import syscalls
 
 TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 these are the directories that are replaced
 KERNEL_INTERFACES = ("/dev", "/proc", "/sys")

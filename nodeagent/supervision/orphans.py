@@ -25,10 +25,10 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.host import logs, process_tree, procfs, safe_files
 from nodeagent.supervision import control_group, launcher, reaping, spec
 from tiercast.common import atomic_file, backoff, redaction
+from tiercast_core import effects
+from tiercast_core.host import logs, process_tree, procfs, safe_files
 
 MARK = "TIERCAST_NODE_DIRECTORY"
 ROLE_MARK = "TIERCAST_ROLE"

@@ -20,11 +20,11 @@ import threading
 import time
 from collections.abc import Iterator
 
-from coordinator import effects
-from coordinator.host import logs
-from coordinator.support import masking
 from nodeagent.supervision import log_writer
 from tiercast.common import limits
+from tiercast_core import effects
+from tiercast_core.host import logs
+from tiercast_core.support import masking
 
 PIPE_BYTES = 256 * 1024  # for output while the disk is blocked; a pipe uses memory only for its content
 DISK_S = 1.0  # how long the event loop may wait for a blocked disk

@@ -5,8 +5,8 @@ import ipaddress
 import struct
 from collections.abc import Iterable, Iterator
 
-from coordinator import effects
-from coordinator.host import procfs
+from tiercast_core import effects
+from tiercast_core.host import procfs
 
 _LISTENS = "0A"  # the state of a listening socket (proc(5): /proc/net/tcp, fields 2, 4 and 10)
 

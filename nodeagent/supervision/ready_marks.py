@@ -11,10 +11,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.host import process_tree, procfs
 from nodeagent.supervision import orphans
 from tiercast.common import atomic_file
+from tiercast_core import effects, names
+from tiercast_core.host import process_tree, procfs
 
 FOLDER = "ready"
 PROGRESS = ".progress"

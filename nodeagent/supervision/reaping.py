@@ -12,7 +12,7 @@ import contextlib
 import os
 import pathlib
 
-from coordinator.host import process_tree, ticks
+from tiercast_core.host import process_tree, ticks
 
 ROUND_S = 4.0
 _own: list[pathlib.Path] = []

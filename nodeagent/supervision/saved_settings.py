@@ -11,9 +11,9 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator.host import logs, safe_files
 from tiercast.common import atomic_file, redaction
 from tiercast.settings import cache_file
+from tiercast_core.host import logs, safe_files
 
 FOLDER = "settings"
 CACHE_VARIABLE = "TIERCAST_SETTINGS_CACHE"

@@ -9,12 +9,12 @@ import os
 import pathlib
 import re
 
-from coordinator import role
-from coordinator.config import secret_references
-from coordinator.host import disk
-from coordinator.support import masking
-from coordinator.trust import secret_values
 from tiercast import errors
+from tiercast_core import role
+from tiercast_core.document import secret_references
+from tiercast_core.host import disk
+from tiercast_core.support import masking
+from tiercast_core.trust import secret_values
 
 DIRECTORY = "secrets/"
 KEY_FILE = "identity/secrets.key"

@@ -14,10 +14,10 @@ import pathlib
 
 import msgspec
 
-from coordinator import effects
-from coordinator.host import procfs
 from nodeagent.supervision import active_state
 from tiercast.common import atomic_file
+from tiercast_core import effects
+from tiercast_core.host import procfs
 
 FILE = "clock"
 TOLERANCE_S = 120.0

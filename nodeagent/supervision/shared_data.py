@@ -14,8 +14,8 @@ import os
 import pathlib
 from collections.abc import Collection
 
-from coordinator.host import safe_files
 from nodeagent.supervision import state_links
+from tiercast_core.host import safe_files
 
 
 def link_target(path: pathlib.Path) -> pathlib.Path | None:

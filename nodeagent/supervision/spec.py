@@ -6,8 +6,8 @@ import pathlib
 
 import msgspec
 
-from coordinator import names
 from tiercast.common import atomic_file
+from tiercast_core import names
 
 HAD_ADDRESS = "had-address"
 """An empty file in the folder of a worker process. It exists once the machine has had the address of that process."""

@@ -11,9 +11,9 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import effects
 from nodeagent.supervision import machine
 from tiercast.common import redaction
+from tiercast_core import effects
 
 Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.Finished
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import role
 from tiercast.common import atomic_file
+from tiercast_core import role
 
 FOLDER = "unreviewed"
 CODE = "unreviewed"

@@ -15,11 +15,11 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from coordinator import names
 from coordinator.store import port
 from coordinator.store.backends import memory, raft
 from tests.support import etcd_cluster, store_disk, store_group
 from tests.support import stock_store as support_stock_store
+from tiercast_core import names
 
 Opening = Callable[[pathlib.Path], contextlib.AbstractAsyncContextManager[port.Store]]
 """Opens a store in a directory of its own that does not exist yet."""

@@ -17,11 +17,11 @@ from typing import Any, Final, Protocol
 
 import pysyncobj.transport
 
-from coordinator import names
 from coordinator.store import commands
 from coordinator.store.backends.raft import core, log, messages
 from coordinator.store.backends.raft.disk import files, journal, recovery
 from tests.support import stock_group, stock_store, store_disk
+from tiercast_core import names
 
 OWN_NAME: Final = "m1"
 THREE: Final = (OWN_NAME, "m2", "m3")

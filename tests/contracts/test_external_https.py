@@ -9,7 +9,7 @@ import anyio.to_thread
 import pytest
 import trustme
 
-from coordinator.mic.external import https
+from coordinator.external import https
 from tests.support import conditions
 
 pytestmark = pytest.mark.anyio

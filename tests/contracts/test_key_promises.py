@@ -9,7 +9,7 @@ import anyio.lowlevel
 import pytest
 
 from coordinator.api.etcd import watches
-from coordinator.mic.kv import previous_values
+from coordinator.keys import previous_values
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import large_values, leases, reads, transactions
 from tests.contracts import backends

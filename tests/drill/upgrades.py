@@ -2,10 +2,10 @@
 
 import subprocess
 
-from coordinator import program
 from tests.drill import changes, faults, upkeep
 from tests.drill.steps import step
 from tests.support import release_builds
+from tiercast_core import program
 
 
 def _build(chain):

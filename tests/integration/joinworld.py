@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 
 from bench.demo import addresses, cluster, observe
-from coordinator.hop import streams
-from coordinator.host import disk
-from coordinator.trust import authority
 from nodeagent.main import control_client
 from tests.integration import two_site_cluster
 from tiercast import errors
 from tiercast.common import limits, settings
 from tiercast.connection import api_client, contexts, https
+from tiercast_core.hop import streams
+from tiercast_core.host import disk
+from tiercast_core.trust import authority
 
 GREETER = 9000
 PLACES = {

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import ClassVar
 
-from coordinator.hop import link
-from coordinator.propagation.protocol import messages
+from tiercast_core.hop import link
+from tiercast_core.propagation.protocol import messages
 
 WAIT_S = 60.0
 

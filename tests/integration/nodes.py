@@ -7,14 +7,14 @@ from typing import Any
 
 import anyio
 
-from coordinator import names, role
-from coordinator.host import disk
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.roles import greeter_type, process_type
 from nodeagent.supervision import launcher, output
 from tests.integration import processes
 from tests.support import conditions, timers
 from tiercast.common import clock
+from tiercast_core import names, role
+from tiercast_core.host import disk
 
 CATALOGUE: role.Catalogue = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}
 

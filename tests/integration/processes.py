@@ -3,9 +3,9 @@
 import pathlib
 import sys
 
-from coordinator import effects
-from coordinator.host import procfs
 from nodeagent.supervision import orphans
+from tiercast_core import effects
+from tiercast_core.host import procfs
 
 WAIT_S = 60.0
 

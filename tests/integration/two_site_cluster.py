@@ -13,11 +13,11 @@ from typing import Any, Self
 import msgspec
 
 from bench.demo import addresses, cleanup, cluster, observe
-from coordinator.cli import exits
 from tests.support import conditions
 from tiercast import errors
 from tiercast.common import limits
 from tiercast.connection import api_client, contexts, https
+from tiercast_cli.console import exits
 
 WAIT_S = 90.0
 POLL_S = 0.05

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator.propagation.protocol import messages
-from coordinator.propagation.transfer import encoding, prefix_digest
 from tiercast import errors
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.propagation.transfer import encoding, prefix_digest
 
 STEP = 8
 

@@ -1,4 +1,4 @@
-"""The laws of `coordinator.config`, over documents modified at random places."""
+"""The laws of `tiercast_core.document`, over documents modified at random places."""
 
 import json
 import random
@@ -9,14 +9,15 @@ import hypothesis
 import msgspec
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.config import expansion, model, reading, shape, topology, validation
-from coordinator.config.changes import diff, transition
-from coordinator.config.reading import empty_parts, json_text, yaml_text, yaml_values
-from coordinator.config.rules import change_rules
 from tests.support import builders
 from tiercast.api import findings
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import expansion, model, reading, shape, topology, validation
+from tiercast_core.document.changes import diff, transition
+from tiercast_core.document.reading import empty_parts
+from tiercast_core.document.rules import change_rules
+from tiercast_core.formats import json_text, yaml_text, yaml_values
 
 SCALARS = st.none() | st.booleans() | st.integers(-5, 99_999) | st.floats(-9, 9) | st.text(max_size=6)
 JSON = st.recursive(

@@ -12,12 +12,12 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.config import expansion
-from coordinator.propagation import convergence, master, mirror
-from coordinator.propagation.protocol import events, messages, objects
 from tests.security import cluster
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.document import expansion
+from tiercast_core.propagation import convergence, master, mirror
+from tiercast_core.propagation.protocol import events, messages, objects
 
 SHELLS, ICS = ("c1", "c2", "n1", "n2"), {"c1": "icc1", "n1": "icn1"}
 SITES = {"c1": "central", "c2": "central", "n1": "north", "n2": "north"}

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator.mic.config import returning
+from coordinator.releases.revisions import returning
 from tests.support import branches, mic_world
 from tiercast.api import base, holds
 

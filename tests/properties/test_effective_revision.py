@@ -4,8 +4,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation.protocol import effective, objects
+from tiercast_core import names
+from tiercast_core.propagation.protocol import effective, objects
 
 SERVER = st.text("abcdef0123456789", min_size=1, max_size=12).map(names.ServerId)
 SERVERS = st.lists(SERVER, unique=True, max_size=60)

@@ -14,10 +14,10 @@ import pytest
 from aetcd.rpc import rpc_pb2 as rpc
 
 from coordinator.api.etcd import service, watches
-from coordinator.domains import accounts
-from coordinator.mic.keyspace import quiet_ranges
-from coordinator.mic.request import context
-from coordinator.mic.state import keys
+from coordinator.auth import accounts
+from coordinator.keyspace import quiet_ranges
+from coordinator.request import context
+from coordinator.state import keys
 from coordinator.store import commands, history
 from tests.support import mic_world
 from tiercast.common import limits

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 
-from coordinator.config import (
+from nodeagent.basedrole import follower
+from tiercast_core.document import (
     active_references,
     document_index,
     excerpts,
@@ -20,7 +21,6 @@ from coordinator.config import (
     standby,
     topology,
 )
-from nodeagent.basedrole import follower
 
 SEEDS = st.integers(0, 2**32)
 FEW = hypothesis.settings(max_examples=25, deadline=None)

@@ -5,8 +5,8 @@ import json
 import hypothesis
 from hypothesis import strategies
 
-from coordinator.config import expansion
 from tests.support.source_documents import TEXT, check_text
+from tiercast_core.document import expansion
 
 VARIABLES = "{fee: 1.50, zero: 0.00, code: 007, tls: true, api: {keys: k, items: [a, b]}, server: db}"
 PRINTED = {

@@ -6,12 +6,12 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-from coordinator.config import expansion, model, reading, topology
-from coordinator.config.changes import diff, undone
-from coordinator.config.compiler import flatten, values
-from coordinator.config.rules import parameters
 from tests.support import source_documents
 from tiercast.common import limits
+from tiercast_core.document import expansion, model, reading, topology
+from tiercast_core.document.changes import diff, undone
+from tiercast_core.document.compiler import flatten, values
+from tiercast_core.document.rules import parameters
 
 CATALOGUE = source_documents.CATALOGUE
 THIRD = "sites: {b003: {like: branch, servers: {a: 10.1.3.11, b: 10.1.3.12}}}"

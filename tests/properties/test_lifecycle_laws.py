@@ -6,9 +6,9 @@ The world here knows what each role truly runs; no ack may claim more.
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, lifecycle, role_state
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import messages
 
 NAMES = tuple(names.RoleName(name) for name in ("one", "two"))
 PLACE = (names.ServerName("c1"), names.SiteName("central"), "127.0.0.1")

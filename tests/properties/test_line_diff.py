@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import hypothesis
 from hypothesis import strategies as st
 
-from coordinator.config.changes import line_diff
+from tiercast_core.formats import line_diff
 
 LINES = st.lists(st.sampled_from(["a", "b", "c", "", "}", "-x", "+x", "@@"]), max_size=30)
 HUNK = re.compile(r"@@ -(\d+)(?:,(\d+))? \+(\d+)(?:,(\d+))? @@")

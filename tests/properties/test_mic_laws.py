@@ -12,12 +12,12 @@ import anyio
 import hypothesis
 from hypothesis import strategies as st
 
-from coordinator import names
 from coordinator.mic import service
-from coordinator.mic.state import keys, state
+from coordinator.state import keys, state
 from coordinator.store import commands
 from tests.support import builders, mic_world
 from tiercast import errors
+from tiercast_core import names
 
 Act = tuple[str, int]
 ACTS = st.lists(

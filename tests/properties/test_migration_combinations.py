@@ -7,12 +7,12 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.config import expansion, model, topology, validation
-from coordinator.config.changes import transition
-from coordinator.config.migration import kinds, mic, steps
-from coordinator.host import role_types
 from tests.support import document_changes
+from tiercast_core import names
+from tiercast_core.document import expansion, model, topology, validation
+from tiercast_core.document.changes import transition
+from tiercast_core.document.migration import kinds, mic, steps
+from tiercast_core.host import role_types
 
 CATALOGUE = role_types.load()
 SLEEPS = ["sleep", "9"]

@@ -5,11 +5,11 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.config import model, topology, validation
-from coordinator.config.changes import transition
-from coordinator.config.migration import kinds, reduction, steps
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.document import model, topology, validation
+from tiercast_core.document.changes import transition
+from tiercast_core.document.migration import kinds, reduction, steps
 
 SITES, SERVERS = 3, 3
 

@@ -6,7 +6,7 @@ import functools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator.trust import connection_limit
+from tiercast_core.trust import connection_limit
 
 ACTS = st.lists(st.tuples(st.sampled_from("abcde"), st.booleans(), st.integers(0, 30)), max_size=120)
 

@@ -6,11 +6,11 @@ import anyio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator.domains import accounts
+from coordinator.auth import accounts
 from coordinator.mic import service
 from tests.support import people_world
 from tiercast.api import base
-from tiercast.api import people as apitypes_people
+from tiercast.api import people as api_people
 
 Verb = base.Verb
 WORDS, OTHER, MASTER, BRANCH = (
@@ -24,36 +24,36 @@ REQUESTS: st.SearchStrategy[tuple[Verb, Any]] = st.one_of(
     st.builds(
         lambda name, domain, role, password: (
             Verb.PERSON_ADD,
-            apitypes_people.AddPerson(name=name, domain=domain, role=role, password=password),
+            api_people.AddPerson(name=name, domain=domain, role=role, password=password),
         ),
         NAMES, DOMAINS, ROLES, st.sampled_from(["", WORDS]),
     ),
-    st.builds(lambda name, domain: (Verb.PERSON_REMOVE, apitypes_people.RemovePerson(name, domain)), NAMES, DOMAINS),
+    st.builds(lambda name, domain: (Verb.PERSON_REMOVE, api_people.RemovePerson(name, domain)), NAMES, DOMAINS),
     st.builds(
-        lambda name, domain, role: (Verb.PERSON_ROLE, apitypes_people.SetRole(name=name, domain=domain, role=role)),
+        lambda name, domain, role: (Verb.PERSON_ROLE, api_people.SetRole(name=name, domain=domain, role=role)),
         NAMES, DOMAINS, ROLES,
     ),
     st.builds(
         lambda name, domain, new: (
             Verb.PERSON_PASSWORD,
-            apitypes_people.SetPassword(name=name, domain=domain, password=new, present=WORDS),
+            api_people.SetPassword(name=name, domain=domain, password=new, present=WORDS),
         ),
         NAMES, DOMAINS, WORDING,
     ),
     st.builds(
         lambda name, domain, role: (
-            Verb.TOKEN_CREATE, apitypes_people.CreateToken(name=name, domain=domain, role=role)
+            Verb.TOKEN_CREATE, api_people.CreateToken(name=name, domain=domain, role=role)
         ),
         NAMES, DOMAINS, st.sampled_from(["", "viewer", "administrator"]),
     ),
     st.builds(
         lambda name, domain, password: (
-            Verb.LOGIN, apitypes_people.Login(name=name, domain=domain, password=password)
+            Verb.LOGIN, api_people.Login(name=name, domain=domain, password=password)
         ),
         NAMES, DOMAINS, WORDING,
     ),
-    st.builds(lambda name: (Verb.CLAIM, apitypes_people.Claim(name=name, password=WORDS)), NAMES),
-    st.just((Verb.LOGOUT, apitypes_people.Logout())),
+    st.builds(lambda name: (Verb.CLAIM, api_people.Claim(name=name, password=WORDS)), NAMES),
+    st.just((Verb.LOGOUT, api_people.Logout())),
     st.just((Verb.TOKEN_REVOKE, None)),
 )  # fmt: skip
 STEPS = st.lists(st.tuples(REQUESTS, st.integers(0, 7)), min_size=5, max_size=30)
@@ -75,7 +75,7 @@ class TokenHistory:
         """The caller holds one of the eight newest tokens."""
         token = self.tokens[-8:][which % len(self.tokens[-8:])]
         if verb is Verb.TOKEN_REVOKE:
-            request = apitypes_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])
+            request = api_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])
         before, numbered = await self.held(), self.served.ctx.state.audit_next
         self.world.clock.now += 40.0  # nobody is slowed down here
         code, answer = await self.world.ask(self.served, verb, request, token=token)

@@ -9,11 +9,11 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation import convergence
-from coordinator.propagation.parent import ack_table, requests
-from coordinator.propagation.protocol import events, messages, split_acks
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.parent import ack_table, requests
+from tiercast_core.propagation.protocol import events, messages, split_acks
 
 SERVERS = [names.ServerId(f"s{number}") for number in range(4)]
 SERVER = st.sampled_from(SERVERS)

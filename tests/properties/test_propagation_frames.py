@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("c1")
 SIGNER = signing.Signer(CLUSTER, bytes([1]) * 32)

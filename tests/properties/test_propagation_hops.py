@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.parent import publisher
-from coordinator.propagation.protocol import events, messages, objects
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from nodeagent.servershell.workers import reconcile
 from nodeagent.supervision import machine
+from tiercast_core import names
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.parent import publisher
+from tiercast_core.propagation.protocol import events, messages, objects
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("c1")
 SIGNER = signing.Signer(CLUSTER, bytes([1]) * 32)

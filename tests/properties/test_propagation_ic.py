@@ -6,12 +6,12 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation import stopwatch
-from coordinator.propagation.protocol import events, messages, objects
-from coordinator.runtime.relay import timed_relay
+from coordinator.ic import timed_relay
 from tests.security import cluster
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation import stopwatch
+from tiercast_core.propagation.protocol import events, messages, objects
 
 CHILDREN = {1: "n1", 2: "n2", 3: "p1"}
 ACK = st.tuples(

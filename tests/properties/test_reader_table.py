@@ -4,9 +4,9 @@ import hypothesis
 from hypothesis import stateful
 from hypothesis import strategies as st
 
-from coordinator.propagation.keys import reader_table
 from coordinator.store import port
 from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table
 
 FOLDER, LIMIT = "/kv/shop/", 3
 ACCOUNTS, IDS = st.sampled_from(("ann", "bob")), st.sampled_from("abcde")

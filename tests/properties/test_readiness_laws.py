@@ -9,12 +9,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from coordinator import effects, names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events, lifecycle
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import readiness
 from nodeagent.supervision import machine
+from tiercast_core import effects, names, role
+from tiercast_core.propagation.protocol import messages
 
 NAME = names.RoleName("shop")
 PLACE = (names.RoleTypeName("process"), names.ServerName("c1"), names.SiteName("central"), "127.0.0.1")

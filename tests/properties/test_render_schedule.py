@@ -5,8 +5,8 @@ import math
 import hypothesis
 from hypothesis import strategies
 
-from coordinator.cli.commands.keys.render import schedule, snapshot
 from tiercast.api import kv
+from tiercast_cli.keys.render import schedule, snapshot
 
 Selection = snapshot.Selection
 

@@ -6,7 +6,7 @@ import math
 import hypothesis
 from hypothesis import strategies
 
-from coordinator.host import settings_fallback
+from tiercast_core.settings import settings_fallback
 
 Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 START_S, TIMEOUT_S = 10.0, 30.0

@@ -24,11 +24,11 @@ import pydantic_settings
 import pytest
 import yaml
 
-from coordinator.cli.commands.keys.settings import kv_file
-from coordinator.cli.output import findings
-from coordinator.config.key_schemas import shortening
 from tests.support import settings_folders as folders
 from tiercast.settings import models as converters
+from tiercast_cli.console.output import findings
+from tiercast_cli.keys.settings import kv_file
+from tiercast_core.document.key_schemas import shortening
 
 
 class Level(enum.Enum):

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.trust import signing
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("c1")
 KINDS = st.sampled_from(["target", "record", "trust", "admission", "fresh"])

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.propagation.parent import ack_table
-from coordinator.propagation.protocol import ack_bounds, events, messages, objects, split_acks, wire
-from coordinator.runtime.relay import timed_relay
+from coordinator.ic import timed_relay
 from tests.security import cluster
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation.parent import ack_table
+from tiercast_core.propagation.protocol import ack_bounds, events, messages, objects, split_acks, wire
 
 LEVEL = messages.Level
 NUMBER = st.sampled_from((0, 1, 255, 256, 2**32 - 1))

@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from coordinator import effects
 from nodeagent.supervision import machine
+from tiercast_core import effects
 
 
 class AnyHistory(RuleBasedStateMachine):

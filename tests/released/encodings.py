@@ -10,25 +10,33 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.domains import accounts
-from coordinator.hop import ledger, streams
-from coordinator.host import lock
-from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
-from coordinator.mic.state import keys as state_keys
-from coordinator.propagation import mirror, operations
-from coordinator.propagation.protocol import join_messages, messages, wire
-from coordinator.propagation.transfer import encoding
+from coordinator.auth import accounts
 from coordinator.runtime.roles import dc
 from coordinator.runtime.roles import ws_certificate as roles_ws_certificate
 from coordinator.runtime.store import control_socket, engine, snapshots
+from coordinator.state import bootstrap, chunks, high_water_mark, join_tokens
+from coordinator.state import keys as state_keys
 from coordinator.store import commands, membership, port
 from coordinator.store.backends.etcd import keys as etcd_keys
 from coordinator.store.backends.etcd import large_values
 from coordinator.store.backends.raft import peer_connection, transport
 from coordinator.store.backends.raft.disk import journal, records, snapshot
-from coordinator.trust import (
+from nodeagent.basedrole import role_runner
+from nodeagent.main import join_server, leave_system
+from nodeagent.servershell import shell
+from nodeagent.servershell.local import view_socket
+from nodeagent.servershell.old_data import start_check
+from nodeagent.supervision import orphans, spec
+from tiercast.common import settings
+from tiercast.connection import contexts
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.hop import ledger, streams
+from tiercast_core.host import lock
+from tiercast_core.propagation import mirror, operations
+from tiercast_core.propagation.protocol import join_messages, messages, wire
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import (
     authority,
     certificate_renewal,
     certificates,
@@ -39,14 +47,6 @@ from coordinator.trust import (
     signing,
     tokens,
 )
-from nodeagent.basedrole import role_runner
-from nodeagent.main import join_server, leave_system
-from nodeagent.servershell import shell
-from nodeagent.servershell.local import view_socket
-from nodeagent.servershell.old_data import start_check
-from nodeagent.supervision import orphans, spec
-from tiercast.common import settings
-from tiercast.connection import contexts
 
 CLUSTER, SERVER = names.ClusterId("cluster"), names.ServerId("server")
 KEY_PEM = ec.derive_private_key(7, ec.SECP256R1()).private_bytes(

@@ -20,7 +20,7 @@ import traceback
 from collections.abc import Iterable
 from typing import BinaryIO
 
-OWN_PACKAGES = frozenset({"coordinator", "nodeagent", "tiercast"})
+OWN_PACKAGES = frozenset({"coordinator", "nodeagent", "tiercast", "tiercast_cli", "tiercast_core"})
 
 
 def serve(connection: socket.socket, script: str, report: BinaryIO) -> None:

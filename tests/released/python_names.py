@@ -31,7 +31,8 @@ def find(place: str, default: object = None) -> object:
 
 def documented() -> list[str]:
     """Return the lines `module:name(parameters)` of everything that the previous release has documented."""
-    return (releases.PREVIOUS.folder / "documented.txt").read_text(encoding="utf-8").splitlines()
+    text = (releases.PREVIOUS.folder / "documented.txt").read_text(encoding="utf-8")
+    return releases.with_current_modules(text).splitlines()
 
 
 def is_kept(line: str) -> bool:

@@ -9,34 +9,21 @@ import typing
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from coordinator import effects
+from coordinator.accounts.sso import provider, tickets
 from coordinator.api.http import answer_cache, forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers
-from coordinator.artifacts import manifest, pack, retention, worker
-from coordinator.artifacts import messages as artifact_messages
-from coordinator.artifacts import release as artifact_release
-from coordinator.cli import plan_file
-from coordinator.cli.commands import domains, enroll
-from coordinator.cli.commands.configuration import plan, review
-from coordinator.cli.commands.keys import kv_copy, kv_dumps
-from coordinator.config import active_references, model, receivers, standby
-from coordinator.config.changes import change_summary, removal_guard
-from coordinator.config.compiler import source
-from coordinator.domains import accounts, login_limits, sso
-from coordinator.hop import bundle_forwarder, ledger, restore_guard
-from coordinator.host import backup_archive, machine_record
-from coordinator.mic.artifacts import catalogue
-from coordinator.mic.config import reverts
-from coordinator.mic.keyspace.stages import record as staged_record
-from coordinator.mic.outbox import failures as outbox_failures
-from coordinator.mic.outbox import former_prefixes
-from coordinator.mic.outbox import senders as outbox_senders
-from coordinator.mic.problems import deferrals, outbox
-from coordinator.mic.problems import register as problem_register
-from coordinator.mic.servers import ws_certificate
-from coordinator.mic.sso import provider, tickets
-from coordinator.mic.state import (
+from coordinator.auth import accounts, login_limits, sso
+from coordinator.keys.outbox import failures as outbox_failures
+from coordinator.keys.outbox import former_prefixes
+from coordinator.keys.outbox import senders as outbox_senders
+from coordinator.keyspace.stages import record as staged_record
+from coordinator.releases.artifacts import catalogue
+from coordinator.releases.revisions import reverts
+from coordinator.runtime.cluster import decision, exchange, member_list
+from coordinator.runtime.store import control_socket, copies, engine, handover, receive
+from coordinator.servers import ws_certificate
+from coordinator.state import (
     alert_destinations,
     bootstrap,
     high_water_mark,
@@ -52,29 +39,8 @@ from coordinator.mic.state import (
     secret_index,
     token_table,
 )
-from coordinator.propagation import bundles, holdings, interim, needs, revision_package, stopwatch
-from coordinator.propagation.child import prepared_body
-from coordinator.propagation.failover import records as failover_records
-from coordinator.propagation.keys import messages as key_messages
-from coordinator.propagation.keys import reader_table, site_table
-from coordinator.propagation.keys import records as key_records
-from coordinator.propagation.outbox import messages as outbox_messages
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import (
-    activity,
-    api_clients,
-    effective,
-    exec_orders,
-    join_messages,
-    objects,
-    orders,
-    port_messages,
-    server_status,
-)
-from coordinator.propagation.protocol import messages as protocol_messages
-from coordinator.runtime.cluster import decision, exchange, member_list
-from coordinator.runtime.server_commands import key_backup
-from coordinator.runtime.store import control_socket, copies, engine, handover, receive
+from coordinator.status.problems import deferrals, outbox
+from coordinator.status.problems import register as problem_register
 from coordinator.store import commands, image, port
 from coordinator.store.backends.etcd import history_marks, restores
 from coordinator.store.backends.etcd import keys as etcd_keys
@@ -82,18 +48,8 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import format_number, key_lines
-from coordinator.trust import (
-    authority,
-    certificate_renewal,
-    passphrases,
-    sealing,
-    secret_transfer,
-    signing,
-    statements,
-)
 from nodeagent.basedrole import events as node_events
-from nodeagent.main import clean, leave_system
+from nodeagent.main import leave_system
 from nodeagent.roles.jobs import job_role
 from nodeagent.roles.programs import data_watch, settings_feed
 from nodeagent.servershell.local import local_view, view_socket
@@ -135,6 +91,52 @@ from tiercast.api import frames as direct_frames
 from tiercast.common import settings
 from tiercast.connection import address_cache, api_client, contexts, https
 from tiercast.settings import cache_file
+from tiercast_cli.accounts import domains
+from tiercast_cli.console.output import key_lines
+from tiercast_cli.keys import kv_copy, kv_dumps
+from tiercast_cli.local.agent import clean
+from tiercast_cli.local.coordinator import key_backup
+from tiercast_cli.releases import plan, plan_file, review
+from tiercast_cli.servers import enroll
+from tiercast_core import effects
+from tiercast_core.artifacts import manifest, pack, retention, worker
+from tiercast_core.artifacts import messages as artifact_messages
+from tiercast_core.artifacts import release as artifact_release
+from tiercast_core.document import active_references, model, receivers, standby
+from tiercast_core.document.changes import change_summary, removal_guard
+from tiercast_core.document.compiler import source
+from tiercast_core.hop import bundle_forwarder, ledger, restore_guard
+from tiercast_core.host import backup_archive, machine_record
+from tiercast_core.propagation import bundles, holdings, interim, needs, revision_package, stopwatch
+from tiercast_core.propagation.child import prepared_body
+from tiercast_core.propagation.failover import records as failover_records
+from tiercast_core.propagation.keys import messages as key_messages
+from tiercast_core.propagation.keys import reader_table, site_table
+from tiercast_core.propagation.keys import records as key_records
+from tiercast_core.propagation.outbox import messages as outbox_messages
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import (
+    activity,
+    api_clients,
+    effective,
+    exec_orders,
+    join_messages,
+    objects,
+    orders,
+    port_messages,
+    server_status,
+)
+from tiercast_core.propagation.protocol import messages as protocol_messages
+from tiercast_core.support import format_number
+from tiercast_core.trust import (
+    authority,
+    certificate_renewal,
+    passphrases,
+    sealing,
+    secret_transfer,
+    signing,
+    statements,
+)
 
 
 class Format(NamedTuple):

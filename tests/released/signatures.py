@@ -15,7 +15,7 @@ import typing
 from collections.abc import Iterator
 from typing import Any
 
-_PACKAGES = ("coordinator", "nodeagent", "tiercast")
+_PACKAGES = ("coordinator", "nodeagent", "tiercast", "tiercast_cli", "tiercast_core")
 _MARKS = {
     inspect.Parameter.POSITIONAL_ONLY: "/",
     inspect.Parameter.KEYWORD_ONLY: ":",

@@ -1,10 +1,11 @@
 """Which removals and changes of a program's surface break its callers. Both surfaces are as `surface` writes them."""
 
+import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from tests.released import upgrade_notes
+from tests.released import releases, upgrade_notes
 
 IMPLEMENTED = {"Role"}
 """Classes of the contract that callers implement: a new method is missing there."""
@@ -20,8 +21,8 @@ ON_PURPOSE = {
         f"tiercast rollout {name}: --any-kind is removed"
         for name in ("show", "pause", "resume", "retry", "skip", "abort")
     ),
-    "coordinator.role.RoleType: the field newer is removed",
-    "coordinator.role.RoleType: the order of its fields is another",
+    "tiercast_core.role.RoleType: the field newer is removed",
+    "tiercast_core.role.RoleType: the order of its fields is another",
 }
 """The differences from the previous release for which CHANGELOG.md has an upgrade step."""
 _REMOVED_FIELD = re.compile(rf"(the field |\.)({'|'.join(upgrade_notes.REMOVED_FIELDS)})(\[\])? is removed$")
@@ -40,9 +41,10 @@ def _differences(old: Surface, new: Surface) -> Iterator[str]:
     for what in ("codes", "of_errors"):
         yield from _table(old["exits"][what], new["exits"][what], f"exit {what}")
     yield from _table(old["http"], new["http"], "HTTP status of")
-    for module, members in old["contract"].items():
+    contract = _with_current_modules(new["contract"])
+    for module, members in _with_current_modules(old["contract"]).items():
         for name, one in members.items():
-            yield from _contract(name, one, new["contract"].get(module, {}).get(name), f"{module}.{name}")
+            yield from _contract(name, one, contract.get(module, {}).get(name), f"{module}.{name}")
     for group, names in old["entry_points"].items():
         yield from _removed(names, new["entry_points"].get(group, ()), f"entry point of {group}")
     yield from _removed(old["environment"], new["environment"], "environment variable")
@@ -255,6 +257,12 @@ def _followed(whole: Surface, schema: Surface) -> Surface:
 
 
 # --- the contract of roles --------------------------------------------------------------------------------------------
+
+
+def _with_current_modules(contract: Surface) -> Surface:
+    """`coordinator.role` only exports its names, which `python_names` checks."""
+    moved = releases.MOVED | {"coordinator.role": "tiercast_core.role"}
+    return json.loads(releases.with_current_modules(json.dumps(contract), moved))
 
 
 def _contract(name: str, one: Surface, other: Surface | None, where: str) -> Iterator[str]:

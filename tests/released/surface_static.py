@@ -19,11 +19,11 @@ import msgspec
 
 from coordinator.api import openapi
 from coordinator.api.responses import statuses
-from coordinator.cli import exits
-from coordinator.cli import main as cli
 from tiercast.common import settings
+from tiercast_cli import main as cli
+from tiercast_cli.console import exits
 
-CONTRACT = ("coordinator.role", "coordinator.effects", "coordinator.names", "nodeagent.testing")
+CONTRACT = ("tiercast_core.role", "tiercast_core.effects", "tiercast_core.names", "nodeagent.testing")
 GROUPS = ("nodeagent.roles", "tiercast.commands", "tiercast.server")
 
 
@@ -82,7 +82,7 @@ def module(name: str) -> dict[str, Any]:
 def environment() -> list[str]:
     """Variables that the program reads."""
     fields = "\n".join(settings.PREFIX + one.upper() for one in settings.Settings.__struct_fields__)
-    packages = map(importlib.import_module, ("coordinator", "nodeagent", "tiercast"))
+    packages = map(importlib.import_module, ("coordinator", "nodeagent", "tiercast", "tiercast_cli", "tiercast_core"))
     roots = [pathlib.Path(str(package.__file__)).parent for package in packages]
     texts = [file.read_text(encoding="utf-8") for root in roots for file in sorted(root.rglob("*.py"))]
     return sorted(set(re.findall(r"TIERCAST_[A-Z]+(?:_[A-Z]+)*", "\n".join((fields, *texts)))))

@@ -6,9 +6,9 @@ import subprocess
 import msgspec
 import pytest
 
-from coordinator.hop import ledger
 from tests.released import check
 from tests.support import installation
+from tiercast_core.hop import ledger
 
 NEXT = msgspec.msgpack.encode([2, {"unknown": 1}])
 

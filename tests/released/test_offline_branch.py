@@ -14,11 +14,11 @@ import time
 
 import pytest
 
-from coordinator import program
-from coordinator.propagation.protocol import versions
 from nodeagent.servershell.upgrades import upgrade
 from tests.released import check_0_1, releases, system
 from tests.support import installation, release_builds
+from tiercast_core import program
+from tiercast_core.propagation.protocol import versions
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -33,12 +33,12 @@ UPGRADE_POLL_S = 3.0
 """Each poll costs a command, while the servers need the processor for their installations."""
 NEW_KEY = (
     (
-        "coordinator/config/model.py",
+        "tiercast_core/document/model.py",
         "\n    publish: Annotated[",
         "\n    example: bool = False\n    publish: Annotated[",
     ),
     (
-        "coordinator/features.py",
+        "tiercast_core/features.py",
         "IN_DOCUMENTS: Final[tuple[Feature, ...]] = (",
         'IN_DOCUMENTS = (*keys(max(RELEASES), "Keys.example"),',
     ),

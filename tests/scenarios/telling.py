@@ -21,14 +21,14 @@ writes the answers anew; read the difference before you keep it.
 import collections
 from collections.abc import Callable
 
-from coordinator import names
 from coordinator.mic import standby
-from coordinator.propagation import convergence
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.protocol import effective, events, messages, objects
 from nodeagent.servershell import events as shell_events
 from tests.simulation import documents, network, process, servers, world
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.protocol import effective, events, messages, objects
 
 ARROW = " -> "
 SETTLE_S = 60.0

@@ -9,9 +9,9 @@ import pathlib
 
 import pytest
 
-from coordinator.config import standby
-from coordinator.propagation.failover import explanations, succession
 from tests.simulation import standby_world
+from tiercast_core.document import standby
+from tiercast_core.propagation.failover import explanations, succession
 
 STORIES = sorted((pathlib.Path(__file__).parent / "standby").glob("*.txt"))
 ARROW = " -> "

@@ -10,17 +10,17 @@ from collections.abc import Iterable
 import msgspec
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import names
-from coordinator.config import expansion, model
-from coordinator.propagation import convergence, master, mirror, signed_revision
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.protocol import events, messages, objects
-from coordinator.propagation.transfer import encoding
-from coordinator.runtime.relay import state_machine
-from coordinator.trust import authority, certificates, signing
+from coordinator.ic import state_machine
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.document import expansion, model
+from tiercast_core.propagation import convergence, master, mirror, signed_revision
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.protocol import events, messages, objects
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import authority, certificates, signing
 
 CLUSTER = names.ClusterId("attacked")
 WALL = 1_700_000_000.0

@@ -7,7 +7,7 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import http2, listener
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from tests.contracts import backends
 from tests.support import builders, conditions, http2_client, people_world
 

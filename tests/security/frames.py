@@ -2,9 +2,9 @@
 
 import random
 
-from coordinator import names
-from coordinator.propagation.protocol import messages, objects
 from tests.security import cluster
+from tiercast_core import names
+from tiercast_core.propagation.protocol import messages, objects
 
 INTEGERS = (0, 1, 2, 3, 7, 400, 2**31, 2**40, 2**40 + 1, 2**63 - 1, 2**63, 2**64 - 1, -1, -(2**63))
 TEXTS = (

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from coordinator.propagation import master, mirror
-from coordinator.propagation.protocol import events, messages, objects
 from tests.security import cluster
+from tiercast_core.propagation import master, mirror
+from tiercast_core.propagation.protocol import events, messages, objects
 
 
 def revoking(made: cluster.Cluster, *servers: str) -> mirror.SignedTrust:

@@ -7,11 +7,11 @@ import struct
 import msgspec
 
 from bench import ports
-from coordinator import names
 from coordinator.store.backends.raft import messages, transport
-from coordinator.trust import authority, tls
 from tests.security import cluster
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.trust import authority, tls
 
 ADDRESS = "127.0.88.3"
 WALL = clock.SystemClock().wall()

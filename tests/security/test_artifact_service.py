@@ -7,13 +7,13 @@ import time
 import anyio
 import pytest
 
-from coordinator.artifacts import admission, messages, store, transfer
-from coordinator.hop import credentials, serve, streams
-from coordinator.hop.artifacts import artifact_cache, download, replication, service
 from tests.security import cluster
 from tests.support import artifact_trees
 from tiercast import errors
 from tiercast.common import clock
+from tiercast_core.artifacts import admission, messages, store, transfer
+from tiercast_core.hop import credentials, serve, streams
+from tiercast_core.hop.artifacts import artifact_cache, download, replication, service
 
 pytestmark = pytest.mark.anyio
 DATA = random.Random(0).randbytes(60_000)

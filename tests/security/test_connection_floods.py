@@ -12,14 +12,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, dial, serve
 from coordinator.store.backends.raft import listener, transport
-from coordinator.trust import authority, tls
 from tests.security import cluster, store_peers
 from tests.support import conditions
 from tests.support.accepting_parent import WALL, Links
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, serve
+from tiercast_core.trust import authority, tls
 
 ADDRESS = "127.0.88.6"
 WAIT_S = 60.0

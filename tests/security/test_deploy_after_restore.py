@@ -3,9 +3,9 @@
 import pytest
 import yaml
 
-from coordinator.mic.backup import losses
-from coordinator.mic.rollout.actions import history_entries
-from coordinator.mic.rollout.reports import running_versions
+from coordinator.releases.backup import losses
+from coordinator.releases.rollout.actions import history_entries
+from coordinator.releases.rollout.reports import running_versions
 from tests.support.granted_teams import section, source, template
 from tests.support.restored_teams import apply, restored
 from tests.support.two_teams import BROKEN, CANARY, files, settings, site

@@ -5,8 +5,8 @@ import typing
 import msgspec
 import pytest
 
-from coordinator.domains import accounts, scopes, sso
-from coordinator.mic.request import deploy_rules, permissions
+from coordinator.auth import accounts, scopes, sso
+from coordinator.request import deploy_rules, permissions
 from tiercast import errors
 from tiercast.api import base, routes, stages
 

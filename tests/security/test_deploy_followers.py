@@ -4,13 +4,13 @@ start the waiting change of another team or of the platform.
 
 import pytest
 
-from coordinator.config import expansion
 from nodeagent.servershell.restarts import calls
 from tests.security.team_changes import CALLING, HURRIED, apply, steer, teams_with
 from tests.support import two_teams
 from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import BROKEN, CANARY, NIGHT, settings
 from tiercast.api import base, secrets
+from tiercast_core.document import expansion
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

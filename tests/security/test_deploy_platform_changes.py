@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from coordinator.mic.rollout.planning import owed_releases, shared_holds
+from coordinator.releases.rollout.planning import owed_releases, shared_holds
 from tests.security.team_changes import (
     CALLING,
     ONLY_SIGNS,

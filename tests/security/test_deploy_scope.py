@@ -4,12 +4,10 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.artifacts import pack, sources, store
-from coordinator.domains import sso
-from coordinator.hop.artifacts import artifact_cache, download
-from coordinator.mic.artifacts import catalogue
-from coordinator.mic.jobs import run_queue, servers
-from coordinator.mic.programs import switchover
+from coordinator.auth import sso
+from coordinator.programs import switchover
+from coordinator.programs.jobs import run_queue, servers
+from coordinator.releases.artifacts import catalogue
 from coordinator.store import commands
 from tests.security.team_changes import (
     HURRIED,
@@ -26,6 +24,8 @@ from tests.support.granted_teams import section, source, template
 from tests.support.two_teams import CANARY, NIGHT, files, settings
 from tiercast.api import artifacts, base, jobs, people, programs, secrets
 from tiercast.common import limits
+from tiercast_core.artifacts import pack, sources, store
+from tiercast_core.hop.artifacts import artifact_cache, download
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from coordinator.api.direct import leader
-from coordinator.mic.state import token_table
-from coordinator.trust import tokens
+from coordinator.state import token_table
 from tests.support import conditions, direct_world
 from tiercast.api import base, frames, people, readers
+from tiercast_core.trust import tokens
 
 pytestmark = pytest.mark.integration
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from coordinator.api.direct import backend, leader, outgoing, server, session
-from coordinator.mic.keyspace import key_access
+from coordinator.keyspace import key_access
 from tests.support import conditions, direct_world, people_world
 from tiercast import errors
 from tiercast.api import base, frames, kv, people

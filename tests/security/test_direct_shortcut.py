@@ -7,14 +7,14 @@ import msgspec
 import pytest
 
 from coordinator.api.direct import leader
-from coordinator.config import model
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands
-from coordinator.support import rate_limit
 from tests.support import builders, conditions, direct_world, people_world
 from tiercast import errors
 from tiercast.api import base, frames, kv, people
 from tiercast.common import limits
+from tiercast_core.document import model
+from tiercast_core.support import rate_limit
 
 pytestmark = pytest.mark.integration
 V = base.Verb

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from coordinator.api.direct import leader
-from coordinator.mic.keyspace import transactions
-from coordinator.mic.state import keys
+from coordinator.keyspace import transactions
+from coordinator.state import keys
 from tests.support import builders, people_world, store_group
 from tiercast import errors
 from tiercast.api import base, kv, people

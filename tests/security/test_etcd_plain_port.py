@@ -5,7 +5,7 @@ import grpc.aio
 import pytest
 
 from coordinator.api.etcd import leader_route, listener
-from coordinator.domains import accounts
+from coordinator.auth import accounts
 from tests.support import conditions, etcd_accounts, etcd_json, etcd_standby
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]

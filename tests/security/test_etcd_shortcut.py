@@ -8,11 +8,8 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import client_certificates, http2, listener
-from coordinator.config import model
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands
-from coordinator.support import rate_limit
-from coordinator.trust import certificates
 from tests.security import etcd_port_calls
 from tests.security.etcd_port_calls import (
     DEADLINE,
@@ -27,6 +24,9 @@ from tests.security.etcd_port_calls import (
 from tests.support import builders, conditions, http2_client, people_world
 from tiercast.api import base, kv, people
 from tiercast.common import limits
+from tiercast_core.document import model
+from tiercast_core.support import rate_limit
+from tiercast_core.trust import certificates
 
 system = etcd_port_calls.system
 pytestmark = pytest.mark.anyio

@@ -7,16 +7,16 @@ its join line and its name in `test_join_tokens`.
 import msgspec
 import pytest
 
-from coordinator import names
 from coordinator.mic import service
-from coordinator.mic.servers import unplaced
-from coordinator.propagation import operations
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, join_messages, messages
-from coordinator.trust import certificate_renewal, certificates, join_lines
+from coordinator.servers import unplaced
 from tests.security import cluster, revocations
 from tests.support import mic_world
 from tiercast.api import base, servers
+from tiercast_core import names
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, join_messages, messages
+from tiercast_core.trust import certificate_renewal, certificates, join_lines
 
 KINDS = cluster.KINDS
 KEY = certificates.new_key()

@@ -4,8 +4,8 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.domains import scopes, sso
-from coordinator.mic.secrets import reading, records
+from coordinator.auth import scopes, sso
+from coordinator.secrets import reading, records
 from coordinator.store import commands
 from tests.support import secret_world
 from tiercast import errors

@@ -12,17 +12,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.config import reading
-from coordinator.config.reading import document
-from coordinator.mic.servers import enroll
-from coordinator.mic.state import bootstrap
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import authority, certificates, signing, tls, tokens
+from coordinator.servers import enroll
+from coordinator.state import bootstrap
 from tests.security import cluster
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import reading
+from tiercast_core.document.reading import document
+from tiercast_core.propagation import mirror, signed_revision
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import authority, certificates, signing, tls, tokens
 
 EXAMPLES = settings(max_examples=60)
 MADE = cluster.Cluster()

@@ -7,17 +7,17 @@ import tracemalloc
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.host import logs
-from coordinator.propagation import convergence, mirror, operations
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import ack_bounds, events, messages, objects, wire
-from coordinator.propagation.transfer import chunks, encoding
-from coordinator.support import zstd
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.host import logs
+from tiercast_core.propagation import convergence, mirror, operations
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import ack_bounds, events, messages, objects, wire
+from tiercast_core.propagation.transfer import chunks, encoding
+from tiercast_core.support import zstd
 
 KINDS = cluster.KINDS
 LONG = "x" * 300_000

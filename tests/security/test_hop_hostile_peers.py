@@ -14,15 +14,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, dial, driver, enrollment, link
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.trust import authority, certificates, tls
 from nodeagent.servershell import core
 from tests.security import cluster
 from tests.support import conditions, idle_time
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, driver, enrollment, link
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.trust import authority, certificates, tls
 
 ADDRESS = "127.0.88.1"
 CLOSED_S = 10.0

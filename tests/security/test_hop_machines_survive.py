@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
-from coordinator import names
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages, objects, wire
-from coordinator.runtime.relay import state_machine
+from coordinator.ic import state_machine
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster, frames
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, messages, objects, wire
 
 STEPS = 1500
 KINDS = cluster.KINDS

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, dial, link, serve
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.trust import authority
 from tests.support import conditions
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, link, serve
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.trust import authority
 
 pytestmark = pytest.mark.anyio
 ADDRESS = "127.0.9.7"

@@ -7,15 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.parent import children, requests
-from coordinator.propagation.protocol import events, messages, objects, permissions
-from coordinator.trust import signing
 from nodeagent.servershell import core
 from tests.security import cluster
 from tests.security.revocations import learn, revoking
+from tiercast_core import names
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.parent import children, requests
+from tiercast_core.propagation.protocol import events, messages, objects, permissions
+from tiercast_core.trust import signing
 
 KINDS = cluster.KINDS
 ALLOWED_WHEN_EXPIRED = {"servers.renew"}

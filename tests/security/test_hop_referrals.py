@@ -7,16 +7,16 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime.roles import mic_addresses
 from tests.security import cluster
 from tests.security.cluster import KINDS, sid
 from tests.support import mic_world
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.protocol import events, messages, objects
 
 MIC = events.Parent(names.ServerName("c1"), "10.1.0.11", limits.PORT_MIC)
 REFERRER = (MIC.address, limits.PORT_SHELL)

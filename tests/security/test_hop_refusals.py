@@ -2,11 +2,11 @@
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import events, messages
 from tests.security import cluster
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.protocol import events, messages
 
 SHELL, SID = cluster.KINDS.SHELL, cluster.sid
 

@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 import pytest
 
-from coordinator import names
-from coordinator.propagation import operations
-from coordinator.propagation.parent import publisher, requests
-from coordinator.propagation.protocol import events, messages, objects, permissions
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
+from tiercast_core import names
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.parent import publisher, requests
+from tiercast_core.propagation.protocol import events, messages, objects, permissions
 
 KINDS = cluster.KINDS
 PLACES = {"here": "n", "elsewhere": "c", "parked": "p1", "expelled": "x1", "revoked": "r1", "unknown": "u1"}

@@ -4,15 +4,15 @@ has no effect."""
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.protocol import events, messages, objects
 from nodeagent.servershell import core
 from tests.security import cluster
 from tests.support import mic_world
 from tiercast.api import base
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.protocol import events, messages, objects
 
 OTHERS = (
     events.Parent(names.ServerName("c1"), "10.1.0.11", 7401),

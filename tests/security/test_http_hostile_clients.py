@@ -13,12 +13,12 @@ import anyio.abc
 import pytest
 
 from coordinator.api.http import connections, server
-from coordinator.host import metrics
-from coordinator.trust import authority, certificates, tls
 from tests.security import cluster
 from tests.support import conditions, fake_mic, timers
 from tiercast.api import routes
 from tiercast.common import clock
+from tiercast_core.host import metrics
+from tiercast_core.trust import authority, certificates, tls
 
 pytestmark = pytest.mark.anyio
 

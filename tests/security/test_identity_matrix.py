@@ -7,13 +7,13 @@ without a row fails.
 import msgspec
 import pytest
 
-from coordinator.domains import accounts
+from coordinator.auth import accounts
 from coordinator.mic import dispatch, service
-from coordinator.mic.request import context, permissions
-from coordinator.propagation.protocol import messages
+from coordinator.request import context, permissions
 from tests.support import people_world
 from tiercast.api import base, routes
-from tiercast.api import people as apitypes_people
+from tiercast.api import people as api_people
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.anyio
 
@@ -202,7 +202,7 @@ async def world_with(rank: accounts.Rank, domain: str) -> tuple[people_world.Wor
 
 
 async def _let_in(_at: context.RequestContext, _caller: context.Caller, _body: bytes) -> msgspec.Struct:
-    return apitypes_people.Done("let in")
+    return api_people.Done("let in")
 
 
 async def refused(world: people_world.World, served: service.Mic, token: str) -> dict[Verb, str]:
@@ -259,7 +259,7 @@ async def test_the_backup_scope_allows_backups_until_the_account_is_demoted(rank
     token = await world.new_token(served, "eve", scopes=("backup",))
     verbs = {Verb.BACKUP_BEGIN, Verb.BACKUP_READ, Verb.BACKUP_FINISH}
     assert verbs.isdisjoint(await refused(world, served, token))
-    code, _ = await world.ask(served, Verb.PERSON_ROLE, apitypes_people.SetRole(name="eve", role="viewer"))
+    code, _ = await world.ask(served, Verb.PERSON_ROLE, api_people.SetRole(name="eve", role="viewer"))
     assert code == ""
     assert verbs <= (await refused(world, served, token)).keys()
 
@@ -270,10 +270,10 @@ async def test_an_expired_a_revoked_a_foreign_and_a_removed_ones_token_open_noth
     assert await refused(world, served, foreign + "0") == dict.fromkeys(EXPECTED, "unauthenticated")
     short = await world.new_token(served, "eve", ttl_s=60.0)
     revoked = await world.new_token(served, "eve")
-    await world.ask(served, Verb.TOKEN_REVOKE, apitypes_people.RevokeToken(revoked.split("_")[1]))
+    await world.ask(served, Verb.TOKEN_REVOKE, api_people.RevokeToken(revoked.split("_")[1]))
     world.clock.now += 61.0
     await other.add(other_served, "ada", "administrator")
-    await other.ask(other_served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("eve"))
+    await other.ask(other_served, Verb.PERSON_REMOVE, api_people.RemovePerson("eve"))
     for where, what, opens in (
         (world, served, short),
         (world, served, revoked),

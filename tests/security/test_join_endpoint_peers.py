@@ -16,15 +16,15 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, enrollment, link, serve, streams
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages, messages, objects, wire
-from coordinator.trust import authority, join_lines, passphrases, tls
 from nodeagent.main import join_client
 from tests.support import conditions
 from tiercast import errors
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, enrollment, link, serve, streams
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import join_messages, messages, objects, wire
+from tiercast_core.trust import authority, join_lines, passphrases, tls
 
 ADDRESS = "127.0.90.1"
 WALL = clock.SystemClock().wall()

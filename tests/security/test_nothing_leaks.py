@@ -17,14 +17,14 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from coordinator.host import disk
-from coordinator.runtime.server_commands import bootstrap
 from coordinator.runtime.store import control_socket
-from coordinator.trust import authority, join_lines, tls
 from nodeagent.main import control_client
 from tests.support import conditions, files_in_use
 from tiercast.common import clock, settings
 from tiercast.connection import contexts
+from tiercast_cli.local.coordinator import bootstrap
+from tiercast_core.host import disk
+from tiercast_core.trust import authority, join_lines, tls
 
 ADDRESS = "127.0.89.1"
 DEADLINE_S = 60.0
@@ -49,7 +49,7 @@ class Server:
         self._keys: dict[str, list[bytes]] = {}
 
     def start(self) -> None:
-        code = "from nodeagent.main.commands import server; server()"
+        code = "from tiercast_cli.local.agent.commands import server; server()"
         words = [sys.executable, "-P", "-c", code, "run", "--dir", str(self.layout.root)]
         with self.output.open("wb") as output:
             self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output)

@@ -13,23 +13,23 @@ from collections.abc import AsyncIterator, Callable
 import msgspec
 import pytest
 
-from coordinator import names
 from coordinator.api.etcd import client_certificates, service
-from coordinator.hop import credentials, dial, driver, link, serve
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import events, messages
 from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
 from coordinator.store import membership
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import journal
-from coordinator.trust import authority, certificates, signing
 from tests.security import store_peers
 from tests.support import conditions, mic_world
 from tiercast import errors
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, driver, link, serve
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.trust import authority, certificates, signing
 
 ADDRESS = "127.0.88.5"
 WAIT_S = 60.0

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.propagation import operations
+from tiercast_core.propagation import operations
 
 READ_ONLY = {
     "holdings",

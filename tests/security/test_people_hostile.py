@@ -13,13 +13,13 @@ import aiohttp
 import pytest
 
 from coordinator.api.http import server
-from coordinator.domains import accounts
-from coordinator.host import metrics
+from coordinator.auth import accounts
 from coordinator.mic import service
-from coordinator.propagation.protocol import messages
 from tests.support import people_world
 from tiercast.api import routes
 from tiercast.common import clock, limits
+from tiercast_core.host import metrics
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.anyio
 

@@ -3,10 +3,10 @@
 import pytest
 
 from coordinator.api.http import server
-from coordinator.host import metrics
 from tests.support import fake_mic
 from tiercast.api import base, routes
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 Permission = routes.Permission
 

@@ -12,12 +12,8 @@ import types
 
 import pytest
 
-from coordinator import effects, role
-from coordinator.cli.commands.keys.render import output_file
-from coordinator.config import standby
-from coordinator.host import program_problems, safe_files
 from nodeagent import testing
-from nodeagent.main import clean, leave_system
+from nodeagent.main import leave_system
 from nodeagent.roles import process_params, process_type
 from nodeagent.roles.programs import executables, finished, program_files
 from nodeagent.servershell.old_data import program_data
@@ -33,6 +29,12 @@ from nodeagent.supervision import (
 )
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.keys.render import output_file
+from tiercast_cli.local.agent import clean
+from tiercast_core import effects, role
+from tiercast_core.document import standby
+from tiercast_core.host import safe_files
+from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.root
 USER = pwd.getpwnam("daemon")

@@ -4,13 +4,13 @@ import contextlib
 
 import pytest
 
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import messages
-from coordinator.trust import peers
 from nodeagent.servershell.services import directory
 from tests.security import cluster
 from tests.unit.nodeagent.servershell import application_server
 from tiercast import errors
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import peers
 
 pytestmark = pytest.mark.anyio
 

@@ -13,13 +13,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.protocol import events, messages, objects
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from tests.released import formats
+from tiercast_core import names
+from tiercast_core.propagation import mirror, signed_revision
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.protocol import events, messages, objects
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("acme")
 MIC, RETIRED, OUTSIDER = (signing.Signer(CLUSTER, bytes([number]) * 32) for number in (1, 2, 3))

@@ -9,7 +9,6 @@ import ssl
 from collections.abc import Callable
 
 from coordinator.store.backends.raft import transport
-from coordinator.trust import authority, tls
 from tests.security import cluster
 from tests.security.store_peers import (
     _HEAD,
@@ -26,6 +25,7 @@ from tests.security.store_peers import (
     of,
 )
 from tiercast.common import clock
+from tiercast_core.trust import authority, tls
 
 CLOSED_S = 60.0
 

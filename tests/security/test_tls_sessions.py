@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.hop import tls_session
-from coordinator.trust import authority, tls
+from tiercast_core import names
+from tiercast_core.hop import tls_session
+from tiercast_core.trust import authority, tls
 
 RECORD = tls_session.RECORD_BYTES
 

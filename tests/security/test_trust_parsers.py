@@ -5,10 +5,10 @@ import contextlib
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.trust import authority, certificate_renewal, certificates, sealing
 from tests.support import mic_world
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.trust import authority, certificate_renewal, certificates, sealing
 
 EXAMPLES = settings(max_examples=150, deadline=None)
 CLUSTER, SERVER = names.ClusterId("c1"), names.ServerId("n1")

@@ -7,10 +7,10 @@ import collections
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, model
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import effective, events, messages, objects
+from tiercast_core import names
+from tiercast_core.document import expansion, model
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.protocol import effective, events, messages, objects
 
 READY_AGE_S = 12.0
 """For so long `ready` may be shown of what has ended: every hop is silent for 5 s, and checks every second."""

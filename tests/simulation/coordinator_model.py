@@ -8,14 +8,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, model, topology
-from coordinator.propagation import convergence, master, mirror, operations, signed_revision
-from coordinator.propagation.protocol import objects, orders
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from tests.simulation import checkers
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import expansion, model, topology
+from tiercast_core.propagation import convergence, master, mirror, operations, signed_revision
+from tiercast_core.propagation.protocol import objects, orders
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("simulated")
 ISSUED_AT = 1_700_000_000.0

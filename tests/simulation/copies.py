@@ -1,12 +1,12 @@
 """How a tier of the world finds its own copy on its disk: as every production tier does."""
 
-from coordinator import names
-from coordinator.hop import ledger
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from tests.simulation import coordinator_model
+from tiercast_core import names
+from tiercast_core.hop import ledger
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import effective
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 
 def load(trust: bytes, cache: ledger.ConfigCache) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:

@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import model, site_heartbeat
+from tiercast_core import names
+from tiercast_core.document import model, site_heartbeat
 
 MASTER_SITE = "central"
 MASTER = "c1"

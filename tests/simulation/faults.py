@@ -3,8 +3,8 @@
 import random
 from collections.abc import Callable
 
-from coordinator import names
 from tests.simulation import documents, network, servers, tiers, world
+from tiercast_core import names
 
 CALM = network.Weather()
 ACTIVATED = 0.7  # of what is prepared

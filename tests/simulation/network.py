@@ -10,10 +10,10 @@ from typing import Protocol
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation.protocol import events, messages, split_acks, wire
 from tests.simulation import engine
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.propagation.protocol import events, messages, split_acks, wire
 
 UNIX_DELAY_S = 0.0005
 

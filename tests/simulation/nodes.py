@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.propagation.protocol import events as protocol_events
 from nodeagent.basedrole import events, follower, lifecycle
 from tests.simulation import process, roles
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import events as protocol_events
 
 NO_VIEW = role.View(names.NO_VERSION, names.Digest(""), b"")
 

@@ -9,16 +9,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import topology
-from coordinator.hop import ledger
-from coordinator.propagation import convergence, master
-from coordinator.propagation.child import next_target, object_verifier, subscriber
-from coordinator.propagation.parent import ack_table, publisher
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks as server_acks
 from nodeagent.servershell import placement
 from nodeagent.servershell.workers import reconcile
+from tiercast_core import names
+from tiercast_core.document import topology
+from tiercast_core.hop import ledger
+from tiercast_core.propagation import convergence, master
+from tiercast_core.propagation.child import next_target, object_verifier, subscriber
+from tiercast_core.propagation.parent import ack_table, publisher
+from tiercast_core.propagation.protocol import messages
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 

@@ -1,4 +1,4 @@
-"""A process: one production machine, driven as `coordinator.hop.driver` drives it, but under virtual time.
+"""A process: one production machine, driven as `tiercast_core.hop.driver` drives it, but under virtual time.
 
 Outputs are performed in order; while a store is under way, or the process is paused, nothing else happens in it.
 """
@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from coordinator import names
-from coordinator.hop import ledger
-from coordinator.propagation.protocol import events, messages, split_acks
 from tests.simulation import checkers, disk, engine, network
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.hop import ledger
+from tiercast_core.propagation.protocol import events, messages, split_acks
 
 TICK_MIN_S = 0.001
 WALL_AT_START = 1_700_000_000.0

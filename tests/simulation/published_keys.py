@@ -6,7 +6,9 @@ against the store's history.
 
 import msgspec
 
-from coordinator.propagation.keys import (
+from tests.simulation import engine
+from tiercast import errors
+from tiercast_core.propagation.keys import (
     batch_signature,
     hash_tree,
     messages,
@@ -16,9 +18,7 @@ from coordinator.propagation.keys import (
     sender,
     snapshot,
 )
-from coordinator.trust import signing
-from tests.simulation import engine
-from tiercast import errors
+from tiercast_core.trust import signing
 
 CLUSTER = "cluster"
 SIGNER = signing.Signer(CLUSTER, bytes(32))

@@ -6,10 +6,10 @@ The figures of a `Service` come from what the programs do, and not from their re
 import collections
 import math
 
-from coordinator.host import settings_fallback, settings_turns
-from coordinator.mic.settings import readers as kv_readers
-from coordinator.propagation.keys import reader_table, turn_grants
+from coordinator.settings import readers as kv_readers
 from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table, turn_grants
+from tiercast_core.settings import settings_fallback, settings_turns
 
 Values = collections.namedtuple("Values", "variables digest keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 TICK_S, START_S, TIMEOUT_S = 0.5, 8.0, 20.0

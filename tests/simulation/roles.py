@@ -8,9 +8,9 @@ import enum
 from collections.abc import Callable
 from typing import Protocol
 
-from coordinator import names, role
 from nodeagent.basedrole import events
 from tests.simulation import checkers, process
+from tiercast_core import names, role
 
 HEALTHY = role.Report(role.Health.HEALTHY)
 

@@ -2,14 +2,6 @@
 
 from collections.abc import Callable
 
-from coordinator import effects, names
-from coordinator.config import topology
-from coordinator.hop import ledger
-from coordinator.propagation import mirror
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import effective, messages, objects
-from coordinator.propagation.protocol import events as protocol_events
 from nodeagent.basedrole import events as role_events
 from nodeagent.basedrole import follower
 from nodeagent.servershell import core, events
@@ -17,6 +9,14 @@ from nodeagent.supervision import machine
 from tests.simulation import coordinator_model, copies, disk, nodes, process
 from tests.simulation import roles as simulated_roles
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.document import topology
+from tiercast_core.hop import ledger
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import effective, messages, objects
+from tiercast_core.propagation.protocol import events as protocol_events
 
 BOOTS_PER_START = 1 << 20
 RESTART_S = 2.0

@@ -10,12 +10,12 @@ Invariants, besides those of `published_keys`:
 
 import msgspec
 
-from coordinator.config import published_keys as prefixes
-from coordinator.config.key_schemas import checking
-from coordinator.mic.keyspace.sites import evaluation, sections
-from coordinator.propagation.keys import hash_tree, history, origin, site_table, snapshot
+from coordinator.keyspace.sites import evaluation, sections
 from tests.simulation import published_keys
 from tiercast.api import site_values
+from tiercast_core.document import published_keys as prefixes
+from tiercast_core.document.key_schemas import checking
+from tiercast_core.propagation.keys import hash_tree, history, origin, site_table, snapshot
 
 FOLDER = b"/kv/flags/till/"
 TABLE = prefixes.SITE_TABLES + FOLDER.removeprefix(prefixes.ROOT)

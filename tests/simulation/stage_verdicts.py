@@ -17,12 +17,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator.host import settings_fallback
-from coordinator.mic.keyspace.stages import observations, record, selection, starts, verdicts
-from coordinator.mic.settings.staged import controller
-from coordinator.propagation.keys import reader_table
+from coordinator.keyspace.stages import observations, record, selection, starts, verdicts
+from coordinator.settings.staged import controller
 from tiercast.api import readers, staged_changes
 from tiercast.common import limits
+from tiercast_core.propagation.keys import reader_table
+from tiercast_core.settings import settings_fallback
 
 FOLDER, OLD, NEW, WALL = "/kv/till/", 1, 2, 1e9
 DAY_S, HORIZON_S, START_TIMEOUT_S, RESTART_S = 86_400.0, 3600.0, 60.0, 1.0

@@ -6,10 +6,10 @@ import random
 import sys
 import time
 
-from coordinator.propagation.failover import copies, holders, succession
 from nodeagent.roles.programs import mode_tracker
 from tests.simulation import standby_world
 from tests.simulation.standby_world import MIC, ViolationError
+from tiercast_core.propagation.failover import copies, holders, succession
 
 EVENTS = 7
 

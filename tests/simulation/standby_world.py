@@ -12,9 +12,13 @@ import random
 
 from msgspec.structs import replace
 
-from coordinator.config import expansion, leases, standby
-from coordinator.config.migration import kinds, stateful
-from coordinator.propagation.failover import (
+from nodeagent.roles.programs import mode_tracker
+from nodeagent.supervision import active_state
+from nodeagent.supervision.active_state import Mode, ModeGrant
+from tests.support import builders
+from tiercast_core.document import expansion, leases, standby
+from tiercast_core.document.migration import kinds, stateful
+from tiercast_core.propagation.failover import (
     coordinating,
     copies,
     electorate,
@@ -25,11 +29,7 @@ from coordinator.propagation.failover import (
     succession,
     voting,
 )
-from coordinator.propagation.protocol import activity
-from nodeagent.roles.programs import mode_tracker
-from nodeagent.supervision import active_state
-from nodeagent.supervision.active_state import Mode, ModeGrant
-from tests.support import builders
+from tiercast_core.propagation.protocol import activity
 
 MIC = records.COORDINATOR
 STOP_S, LEASE_S = 5.0, 15.0

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tests.simulation.chain import command_runs, records, registry, scenario, shrink
+from tests.support import packages
 
 QUICK_STORIES = (
     "offline_boot",
@@ -77,4 +78,4 @@ def test_the_checker_imports_nothing_from_the_product():
     loaded = subprocess.run(
         [sys.executable, "-c", script], cwd=command_runs.ROOT, capture_output=True, text=True, check=True
     )
-    assert not {name.partition(".")[0] for name in loaded.stdout.split()} & {"coordinator", "nodeagent", "tiercast"}
+    assert not {name.partition(".")[0] for name in loaded.stdout.split()} & set(packages.PRODUCT)

@@ -3,10 +3,10 @@
 import click
 import pytest
 
-from coordinator.cli import main
-from coordinator.config import schema
-from coordinator.host import role_types
 from tests.simulation.chain import vocabulary
+from tiercast_cli import main
+from tiercast_core.document import schema
+from tiercast_core.host import role_types
 
 SAME_SECTION = {
     "SiteServer": "Server",

@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
-from coordinator.propagation.child import object_verifier
 from tests.simulation import outages, runs
 from tests.support import world_seeds
 from tiercast.common import limits
+from tiercast_core.propagation.child import object_verifier
 
 WORLDS = 4
 SEEDS_FOR_A_BUG = 200

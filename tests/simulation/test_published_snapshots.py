@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator.mic.keyspace.sites import resolution
-from coordinator.propagation.keys import messages, origin, receiver, snapshot
+from coordinator.keyspace.sites import resolution
 from tests.simulation import published_keys, site_values
 from tiercast.common import limits
+from tiercast_core.propagation.keys import messages, origin, receiver, snapshot
 
 
 def test_readers_see_only_committed_snapshots_in_order_and_catch_up(seed):

@@ -6,10 +6,10 @@ import hypothesis
 import pytest
 from hypothesis import strategies
 
-from coordinator.host import settings_fallback
-from coordinator.propagation.keys import reader_table
 from tests.simulation import replica_turns
 from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table
+from tiercast_core.settings import settings_fallback
 
 PAUSES_S = strategies.sampled_from([0.5, 2, 9, 25, 70])
 NEVER_READY = ("exits", "hangs")

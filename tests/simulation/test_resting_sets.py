@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from coordinator.config import standby
-from coordinator.propagation.failover import coordinating, electorate, records
 from tests.simulation import standby_world
+from tiercast_core.document import standby
+from tiercast_core.propagation.failover import coordinating, electorate, records
 
 SET, R2 = "group:g", standby.Instance("n2", "r2")
 

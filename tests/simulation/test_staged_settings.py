@@ -11,13 +11,13 @@ import random
 import anyio
 import pytest
 
-from coordinator.mic.keyspace.stages import record, verdicts
-from coordinator.mic.state import keys
-from coordinator.propagation.keys import hash_tree, origin
+from coordinator.keyspace.stages import record, verdicts
+from coordinator.state import keys
 from tests.contracts import backends
 from tests.simulation import published_keys, site_values
 from tests.support import seeds, staged_world
 from tiercast.api import base, kv, staged_changes
+from tiercast_core.propagation.keys import hash_tree, origin
 
 pytestmark = pytest.mark.anyio
 V, FOLDER, NAMES = base.Verb, b"/kv/till/", ("banner", "printer/port", "printer/paper")

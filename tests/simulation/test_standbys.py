@@ -5,8 +5,11 @@ import math
 import msgspec
 import pytest
 
-from coordinator.config import expansion, standby
-from coordinator.propagation.failover import (
+from nodeagent.roles.programs import mode_tracker
+from tests.simulation import standby_runs, standby_world
+from tests.support import builders, world_seeds
+from tiercast_core.document import expansion, standby
+from tiercast_core.propagation.failover import (
     coordinating,
     copies,
     electorate,
@@ -18,9 +21,6 @@ from coordinator.propagation.failover import (
     succession,
     voting,
 )
-from nodeagent.roles.programs import mode_tracker
-from tests.simulation import standby_runs, standby_world
-from tests.support import builders, world_seeds
 
 
 @pytest.mark.parametrize("number", world_seeds.sweep(range(15), 4))

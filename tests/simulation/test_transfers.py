@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.artifacts import messages, transfer
 from tests.simulation import transfers
 from tiercast.common import limits
+from tiercast_core.artifacts import messages, transfer
 
 FAULTS = (
     *("cut_line", "restart_coordinator", "restart_relay", "restart_server"),

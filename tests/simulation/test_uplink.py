@@ -4,9 +4,9 @@ import statistics
 
 import pytest
 
-from coordinator.artifacts import admission, messages, transfer
 from tests.simulation import uplink
 from tiercast.common import limits
+from tiercast_core.artifacts import admission, messages, transfer
 
 PACK_BYTES = 2_000_000
 

@@ -4,17 +4,17 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import expansion, model, topology
-from coordinator.hop import ack_batch, ledger
-from coordinator.propagation import master, operations
-from coordinator.propagation.child import prepared_body, subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages
-from coordinator.runtime.relay import state_machine
+from coordinator.ic import state_machine
 from nodeagent.basedrole import events as role_events
 from tests.simulation import coordinator_model, copies, disk, nodes, process
 from tiercast.common import limits
+from tiercast_core import names, role
+from tiercast_core.document import expansion, model, topology
+from tiercast_core.hop import ack_batch, ledger
+from tiercast_core.propagation import master, operations
+from tiercast_core.propagation.child import prepared_body, subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, messages
 
 POLL_S = 1.0  # how often the coordinator's snapshot is checked and its observations are committed
 

@@ -10,7 +10,7 @@ import heapq
 import itertools
 import random
 
-from coordinator.artifacts import messages, transfer
+from tiercast_core.artifacts import messages, transfer
 
 DIGEST, BASE = "a" * 64, "b" * 64
 SILENT_S = 15.0

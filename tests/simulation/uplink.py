@@ -7,9 +7,9 @@ import heapq
 import itertools
 import math
 
-from coordinator.artifacts import admission, messages, transfer
-from coordinator.support import pacing
 from tests.simulation import transfers
+from tiercast_core.artifacts import admission, messages, transfer
+from tiercast_core.support import pacing
 
 URGENT = admission.Rank()
 QUEUED = messages.Waiting(messages.Progress(is_queued=True))

@@ -8,11 +8,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import core_params, model
-from coordinator.propagation import convergence
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import messages, objects, split_acks
 from nodeagent.basedrole import events as role_events
 from tests.simulation import (
     checkers,
@@ -28,6 +23,11 @@ from tests.simulation import (
     tiers,
 )
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import core_params, model
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import messages, objects, split_acks
 
 POLL_S = 0.5
 QUIET = frozenset({"Heartbeat"})

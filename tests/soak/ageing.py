@@ -21,7 +21,6 @@ import msgspec
 from bench import disks
 from bench.chain import counters, servers
 from bench.demo import addresses, cleanup, cluster, story
-from coordinator.artifacts import store
 from coordinator.store.backends.raft.disk import snapshot
 from nodeagent.main import control_client
 from tests.soak import rounds
@@ -30,6 +29,7 @@ from tiercast import errors, transport
 from tiercast.api import routes
 from tiercast.common import limits, settings
 from tiercast.connection import api_client, contexts, selection
+from tiercast_core.artifacts import store
 
 HEAD_OFFICE = addresses.ServerAddress("hq", "hq", "127.0.92.1")
 BRANCH, OFFLINE = (addresses.ServerAddress(f"b{n}-a", f"b{n}", f"127.0.93.{n}") for n in (1, 2))

@@ -15,11 +15,11 @@ import aiohttp
 
 from bench.demo import cleanup, cluster
 from bench.kv import load, systems
-from coordinator.host import descriptors
-from coordinator.trust import tls
 from tests.soak import rounds
 from tiercast import aio
 from tiercast.connection import contexts
+from tiercast_core.host import descriptors
+from tiercast_core.trust import tls
 
 PUTS, WATCHES = 1_000_000, 10_000
 WRITERS, STAGES, OPENED_AT_ONCE = 16, 10, 200

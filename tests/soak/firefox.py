@@ -14,10 +14,10 @@ import anyio
 from aiohttp import test_utils
 
 from coordinator.api.http import server
-from coordinator.host import metrics
 from tests.soak import rounds
 from tests.support import simulated_chain
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 WITHIN_S = 60.0
 SECOND_TAB_S = 12.0  # with a stream per tab, Firefox took over 20 s

@@ -16,10 +16,10 @@ import sys
 import threading
 import time
 
-from coordinator import program
 from tests.drill import chain, network
 from tests.soak import rounds
 from tests.support import conditions, release_builds
+from tiercast_core import program
 
 _NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 _MACHINE = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /run && exec sh -c "$0"']  # hides systemd

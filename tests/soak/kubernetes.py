@@ -14,9 +14,9 @@ import time
 
 from bench import ports
 from bench.demo import addresses, cluster
-from coordinator.trust import certificates
 from tests.integration import two_site_cluster
 from tests.soak import rounds
+from tiercast_core.trust import certificates
 
 SECRETS = "/api/v1/namespaces/default/secrets"
 LARGE_SECRETS = 36  # of 512 KiB each: together more than one response of the etcd API can hold

@@ -16,9 +16,9 @@ import time
 from collections.abc import Iterator
 
 from bench.demo import addresses, cluster
-from coordinator.artifacts import store
 from tests.integration import two_site_cluster
 from tests.soak import rounds
+from tiercast_core.artifacts import store
 
 NAME = "hq.acme.example"
 WITHIN_S = 150.0

@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from bench.demo import addresses, cluster, observe
-from coordinator.cli import exits
 from tests.integration import two_site_cluster as clusters
 from tests.soak import rounds
 from tests.support import own_network
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_cli.console import exits
 
 PLACES = {
     at.name: at

@@ -25,7 +25,7 @@ CONTROL_EVERY = 4
 LIE = """
 import os
 import msgspec
-from coordinator.propagation import convergence
+from tiercast_core.propagation import convergence
 from nodeagent.supervision import fork_protocol
 fork_protocol.ENVIRONMENT["PYTHONPATH"] = os.environ["PYTHONPATH"]  # for the node with MIC
 _honest = convergence.Convergence._sync_from_ack

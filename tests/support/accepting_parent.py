@@ -1,8 +1,8 @@
 """The connections of a parent that accepts every child."""
 
-from coordinator.hop import link
-from coordinator.propagation.protocol import messages
 from tiercast.common import clock
+from tiercast_core.hop import link
+from tiercast_core.propagation.protocol import messages
 
 WALL = clock.SystemClock().wall()
 

@@ -4,11 +4,11 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import document_pair, model
 from coordinator.mic import service
-from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
 from tiercast.api import base
+from tiercast_core.document import document_pair, model
+from tiercast_core.propagation.protocol import messages
 
 Verb = base.Verb
 

@@ -3,7 +3,7 @@
 import pathlib
 import stat
 
-from coordinator.artifacts import content, manifest, pack, sources, worker
+from tiercast_core.artifacts import content, manifest, pack, sources, worker
 
 
 def write_tree(root, files):

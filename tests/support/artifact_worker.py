@@ -1,8 +1,8 @@
 """The state machine of a worker process whose role needs an artifact."""
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events, lifecycle
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import messages
 
 SHOP = names.RoleName("shop")
 OLD, NEW = (

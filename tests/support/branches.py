@@ -9,16 +9,16 @@ import random
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, model
-from coordinator.mic.rollout.actions import controller
-from coordinator.propagation import operations
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import effective, messages, objects, restarts
+from coordinator.releases.rollout.actions import controller
 from nodeagent.servershell.restarts import deferral, owed_changes, planning, revert_timer
 from tests.support import builders, mic_world
 from tiercast.api import base, stages
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import expansion, model
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import effective, messages, objects, restarts
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
 SERVERS = tuple(f"{site}{number}" for site in ZONES for number in (1, 2))

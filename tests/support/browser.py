@@ -10,12 +10,12 @@ from aiohttp import test_utils
 from axe_playwright_python.base import AXE_SCRIPT
 from playwright.async_api import async_playwright, expect
 
-from coordinator import names
 from coordinator.api.http import server
-from coordinator.host import metrics
 from tests.support import conditions, fake_mic
 from tiercast.api import base, routes, views
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.host import metrics
 
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or ""
 """The headless shell renders pages with the same engine as the whole browser, in less CPU time."""

@@ -5,9 +5,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import core_params, model
 from tiercast.common import limits
+from tiercast_core import names, role
+from tiercast_core.document import core_params, model
 
 
 class Ready(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -9,11 +9,11 @@ import json
 import random
 import sys
 
-from coordinator import names
-from coordinator.hop import ledger
-from coordinator.host import disk
-from coordinator.propagation.protocol import objects
-from coordinator.trust import signing
+from tiercast_core import names
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import signing
 
 SIGNER = signing.Signer(names.ClusterId("c1"), b"\1" * 32)
 

@@ -5,11 +5,11 @@ import json
 import anyio
 import msgspec
 
-from coordinator.config import model, receivers
-from coordinator.mic.problems import notifying
-from coordinator.mic.views import last_seen
-from coordinator.propagation.protocol import messages
+from coordinator.status import last_seen
+from coordinator.status.problems import notifying
 from tests.support.chain_problems import back_up, quiet_chain, report
+from tiercast_core.document import model, receivers
+from tiercast_core.propagation.protocol import messages
 
 CAUSE = "crashed 3 times in a row (last time: exited with status 1); its log ends with: no database"
 

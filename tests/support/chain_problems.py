@@ -2,10 +2,10 @@
 
 import msgspec
 
-from coordinator.mic.backup import export
-from coordinator.propagation.protocol import messages
-from tests.unit.coordinator.mic.status.chain_health import status_of, waiting_chain
+from coordinator.releases.backup import export
+from tests.unit.coordinator.status.chain_health import status_of, waiting_chain
 from tiercast.api import backups
+from tiercast_core.propagation.protocol import messages
 
 
 def back_up(chain, age_s=0.0):

@@ -15,15 +15,15 @@ import anyio.streams.tls
 import anyio.to_thread
 from aiohttp import web
 
-from coordinator import names
 from coordinator.api.http import server
-from coordinator.host import metrics
-from coordinator.trust import authority, certificates, tls
 from tests.support import fake_mic, terminal
 from tiercast.common import clock
 from tiercast.connection import contexts, https
+from tiercast_core import names
+from tiercast_core.host import metrics
+from tiercast_core.trust import authority, certificates, tls
 
-TIERCAST = [sys.executable, "-c", "from coordinator.cli.main import main; main()"]
+TIERCAST = [sys.executable, "-c", "from tiercast_cli.main import main; main()"]
 RUNNING = fake_mic.rollout("running", ready=4, blocking=(fake_mic.LATE,), index=3)
 WITHIN_S = 60.0
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import click
 
-from coordinator.cli import main
+from tiercast_cli import main
 
 
 @functools.cache

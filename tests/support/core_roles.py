@@ -12,20 +12,20 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from coordinator import names, role
-from coordinator.config import model
-from coordinator.hop import credentials, driver
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
 from coordinator.runtime.roles import ws
-from coordinator.runtime.server_commands import bootstrap
-from coordinator.trust import authority, certificates, signing
 from tests.support import builders
 from tiercast.api import base
 from tiercast.common import clock, settings
+from tiercast_cli.local.coordinator import bootstrap
+from tiercast_core import names, role
+from tiercast_core.document import model
+from tiercast_core.hop import credentials, driver
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import authority, certificates, signing
 
 C1, N1 = "127.0.21.1", "127.0.21.2"
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()

@@ -16,17 +16,17 @@ import tiercast
 from coordinator.api.direct import server as direct_server
 from coordinator.api.direct import standby as direct_standby
 from coordinator.api.http import server as http_server
-from coordinator.hop import serve
-from coordinator.host import metrics
-from coordinator.mic.kv import streams
-from coordinator.propagation.protocol import messages
+from coordinator.keys import streams
 from coordinator.runtime.roles import direct_listener
-from coordinator.trust import authority, certificates, tls
 from tests.contracts import backends
 from tests.support import builders, mic_world, people_world, store_group
 from tiercast.api import frames, kv, people
 from tiercast.common import clock, limits
 from tiercast.connection.portable import runtimes
+from tiercast_core.hop import serve
+from tiercast_core.host import metrics
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import authority, certificates, tls
 
 HOST = "127.0.0.1"
 WITHIN_S = 15.0

@@ -4,10 +4,10 @@ import datetime as dt
 from collections.abc import Callable
 from typing import Any
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.config.changes import transition
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.document.changes import transition
 
 Change = Callable[[Any], object]
 TODAY = dt.date(2026, 11, 22)

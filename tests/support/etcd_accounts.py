@@ -4,12 +4,12 @@ import pathlib
 
 import msgspec
 
-from coordinator.domains import accounts, scopes
+from coordinator.auth import accounts, scopes
 from coordinator.store import commands
-from coordinator.trust import certificates, tokens
 from tests.support import etcd_shop
 from tiercast.api import base
-from tiercast.api import people as apitypes_people
+from tiercast.api import people as api_people
+from tiercast_core.trust import certificates, tokens
 
 Verb = base.Verb
 
@@ -28,12 +28,12 @@ def write_to_store(shop: etcd_shop.Shop, operation: commands.Operation) -> None:
     shop.world.store._apply(commands.Txn(success=(operation,)))
 
 
-async def as_program(shop: etcd_shop.Shop, directory: pathlib.Path, *scopes: str) -> apitypes_people.Issued:
+async def as_program(shop: etcd_shop.Shop, directory: pathlib.Path, *scopes: str) -> api_people.Issued:
     """From here on the shop's etcdctl shows the certificate of a new program."""
     key = certificates.new_key()
     request = certificates.signing_request(key, "program").decode()
-    await shop.world.ask(shop.mic, Verb.PERSON_ADD, apitypes_people.AddPerson(name="app", role="operator"))
-    query = apitypes_people.CreateToken(name="app", scopes=scopes, request_pem=request)
+    await shop.world.ask(shop.mic, Verb.PERSON_ADD, api_people.AddPerson(name="app", role="operator"))
+    query = api_people.CreateToken(name="app", scopes=scopes, request_pem=request)
     code, answer = await shop.world.ask(shop.mic, Verb.TOKEN_CREATE, query)
     assert code == "", answer
     directory.mkdir()  # noqa: ASYNC240 a temporary directory
@@ -41,4 +41,4 @@ async def as_program(shop: etcd_shop.Shop, directory: pathlib.Path, *scopes: str
     (directory / "cert.pem").write_text(answer["certificate_pem"])
     (directory / "ca.pem").write_text(answer["ca_pem"])
     shop.directory, shop.user = directory, ""
-    return apitypes_people.Issued(**{**answer, "scopes": tuple(answer["scopes"])})
+    return api_people.Issued(**{**answer, "scopes": tuple(answer["scopes"])})

@@ -18,12 +18,12 @@ import msgspec
 import trustme
 
 from bench import ports
-from coordinator import names
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.etcd import store as etcd
 from tests.support import conditions, etcd_releases
 from tiercast import errors
 from tiercast.common import clock
+from tiercast_core import names
 
 HOST = "127.0.0.1"
 CLIENT_PORT, PEER_PORT = 2379, 2380  # on machines of their own

@@ -13,9 +13,9 @@ from aetcd.rpc import rpc_pb2
 
 from bench import ports
 from coordinator.api.etcd import listener
-from coordinator.trust import authority, certificates
 from tests.support import mic_world
 from tiercast.common import clock
+from tiercast_core.trust import authority, certificates
 
 ADDRESS = "127.0.0.1"
 ENDS_S = 30.0

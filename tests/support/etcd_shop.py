@@ -16,14 +16,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from bench import ports
-from coordinator import names
 from coordinator.api.etcd import listener
-from coordinator.config import core_params, model
 from coordinator.mic import service
-from coordinator.trust import authority, certificates
 from tests.support import mic_world
 from tiercast.api import base
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.document import core_params, model
+from tiercast_core.trust import authority, certificates
 
 WAIT_S = 60.0
 TODAY = clock.SystemClock().wall() - mic_world.Clock(0.0).wall()  # etcdctl looks at the dates of certificates

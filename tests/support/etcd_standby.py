@@ -9,12 +9,12 @@ import grpc
 import grpc.aio
 
 from coordinator.api.etcd import leader_route, listener, member_port
-from coordinator.hop import credentials
 from coordinator.runtime.roles import etcd_relay
-from coordinator.trust import authority, certificates
 from tests.support import conditions, etcd_shop, mic_world
 from tiercast import errors
 from tiercast.common import endpoints
+from tiercast_core.hop import credentials
+from tiercast_core.trust import authority, certificates
 
 HOST = "127.0.0.1"
 CLIENT_HOST = "127.0.0.7"

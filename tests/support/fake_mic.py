@@ -4,8 +4,6 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import schema
 from tests.support import (
     builders,
     fake_mic_artifacts,
@@ -19,6 +17,8 @@ from tests.support import (
     fake_mic_views,
 )
 from tiercast.api import base, compatibility, problems, remote, routes, secrets, servers, upgrades
+from tiercast_core import names
+from tiercast_core.document import schema
 
 ACTIVE = names.Version(1, 42)
 DIGEST = "d" * 64

@@ -1,7 +1,7 @@
 """Responses about backups and recoveries for `fake_mic`."""
 
-from coordinator import names
 from tiercast.api import backups, base
+from tiercast_core import names
 
 VERSION, WALL = names.Version(1, 42), 1_700_000_000.0
 

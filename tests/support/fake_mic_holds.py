@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
 from tiercast.api import applications, base, holds, stages
+from tiercast_core import names
 
 N7 = holds.Hold("maintenance", "n7", "", 1_700_007_200.0, 1_700_000_000.0, "ann", "new disk")
 NORTH = holds.Hold("freeze", "", "north", 1_700_010_800.0, 1_700_000_000.0, "ann", "stocktaking")

@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
 from tiercast.api import base, migration, steps
+from tiercast_core import names
 
 BASE, VERSION = names.Version(1, 59), names.Version(1, 61)
 AWAY = tuple(base.Blocking(name, "west", "pending", "no link", 200_000.0) for name in ("w1", "w2"))

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from coordinator import names
 from tiercast.api import base, people, sso
+from tiercast_core import names
 
 MADE = 1_700_000_000.0
 ISSUED = people.Issued(

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from coordinator import names
 from tiercast.api import base, prepare
+from tiercast_core import names
 
 VERSION, BASE, DIGEST = names.Version(1, 43), names.Version(1, 42), "e" * 64
 HELD = prepare.Checked("n1", "north", "held")

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from coordinator import names
 from tiercast.api import base, bundles, jobs, program_messages, programs, services
+from tiercast_core import names
 
 WALL = 1_700_000_000.0
 STATE = base.RoleView("web1", "process", "healthy", "ready", "r42", "", "")

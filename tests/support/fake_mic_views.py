@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
 from tiercast.api import base, measurements, traces, views
+from tiercast_core import names
 
 ACTIVE = names.Version(1, 42)
 N1 = base.ServerView(

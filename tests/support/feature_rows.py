@@ -4,7 +4,7 @@ current version really adds.
 
 import pytest
 
-from coordinator import features
+from tiercast_core import features
 
 NEW, OLD = max(features.RELEASES), min(features.RELEASES)
 _Readers = features.AffectedComponents

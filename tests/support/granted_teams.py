@@ -6,9 +6,9 @@ import json
 import msgspec
 import yaml
 
-from coordinator.config import expansion
 from tests.support import secret_world, two_teams
 from tiercast.api import base, people
+from tiercast_core.document import expansion
 
 GRANTS = {
     "grants": {name: {"users": [name], "keys": [f"{name}/"]} for name in two_teams.PROGRAMS},

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import click
 
-from coordinator.cli import main
+from tiercast_cli import main
 
 _OPTION = re.compile(r"(?<![\w-])--[a-z][\w-]*")
 _HINT = re.compile(r"^ *hint: (.*)", re.MULTILINE)

@@ -7,12 +7,12 @@ import tempfile
 import anyio
 import msgspec
 
-from coordinator.config import model
-from coordinator.mic.state import key_history, keys
+from coordinator.state import key_history, keys
 from coordinator.store import commands
 from tests.support import conditions, mic_world, people_world, terminal
 from tiercast import errors
 from tiercast.api import base, kv
+from tiercast_core.document import model
 
 V = base.Verb
 

@@ -22,13 +22,12 @@ import sys
 import pytest
 
 from bench.demo import cluster
-from coordinator import program
-from tests.support import release_builds
+from tests.support import packages, release_builds
+from tiercast_core import program
 
 VARIABLE = "TIERCAST_TEST_INSTALLATION"
 FOLDER = release_builds.CHECKOUT / "build" / "installed"
-PACKAGES = ("coordinator", "nodeagent", "tiercast", "bench")
-SOURCES = (*PACKAGES, "examples", "distribution", "pyproject.toml", "requirements.lock")
+SOURCES = (*packages.SHIPPED, "examples", "distribution", "pyproject.toml", "requirements.lock")
 ETCD_CLIENTS = ("etcd3", "pyetcd", "six", "tenacity")
 """The peers of `bench kv --python` that a release does not carry, and their dependencies. All are pure Python."""
 

@@ -7,13 +7,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import names
 from coordinator.mic import service
-from coordinator.mic.request import permissions
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import join_lines
+from coordinator.request import permissions
 from tests.support import mic_world
 from tiercast.api import base, servers
+from tiercast_core import names
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import join_lines
 
 Verb = base.Verb
 

@@ -2,11 +2,11 @@
 
 import types
 
-from coordinator.hop.keys import replica
-from coordinator.propagation.keys import hash_tree, origin, reader_table
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell.local import local_readers, role_evidence
 from tests.simulation.published_keys import SIGNER
+from tiercast_core.hop.keys import replica
+from tiercast_core.propagation.keys import hash_tree, origin, reader_table
+from tiercast_core.propagation.protocol import messages
 
 FOLDER = "/kv/till/"
 

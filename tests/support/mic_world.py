@@ -11,19 +11,19 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coordinator import names, role
-from coordinator.config import initial_document, model
 from coordinator.mic import service, startup
-from coordinator.mic.request import context
-from coordinator.mic.rollout.actions import controller
-from coordinator.mic.state import bootstrap, high_water_mark, keys, membership
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import events, messages, objects
+from coordinator.releases.rollout.actions import controller
+from coordinator.request import context
+from coordinator.state import bootstrap, high_water_mark, keys, membership
 from coordinator.store import commands, port
 from coordinator.store.backends import memory
-from coordinator.trust import authority, passwords, signing, tokens
 from tests.support import builders, conditions
 from tiercast.api import base
+from tiercast_core import names, role
+from tiercast_core.document import initial_document, model
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import events, messages, objects
+from tiercast_core.trust import authority, passwords, signing, tokens
 
 CLUSTER = names.ClusterId("acme")
 FIRST = names.ServerId("id-c1")

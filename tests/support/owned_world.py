@@ -6,7 +6,7 @@ import json
 import anyio
 import msgspec
 
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from tests.support import history_world
 from tiercast import errors
 from tiercast.api import base, kv

@@ -3,12 +3,12 @@
 import datetime as dt
 from typing import Any
 
-from coordinator.config import model
-from coordinator.domains import accounts
+from coordinator.auth import accounts
 from coordinator.mic import service
 from tests.support import builders, mic_world
 from tiercast.api import base
-from tiercast.api import people as apitypes_people
+from tiercast.api import people as api_people
+from tiercast_core.document import model
 
 Verb = base.Verb
 WORDS = "correct horse battery"
@@ -28,13 +28,13 @@ class World(mic_world.World):
     async def add(self, served: service.Mic, name: str, role: str = "viewer", **more: Any) -> None:
         """An account with the password `WORDS`."""
         how = {key: more.pop(key) for key in ("token",) if key in more}
-        request = apitypes_people.AddPerson(name=name, role=role, **{"password": WORDS, **more})
+        request = api_people.AddPerson(name=name, role=role, **{"password": WORDS, **more})
         code, answer = await self.ask(served, Verb.PERSON_ADD, request, **how)
         assert code == "", answer
 
     async def new_token(self, served: service.Mic, name: str, domain: str = "", **more: Any) -> str:
         """An API token of the account, created by the first administrator."""
-        request = apitypes_people.CreateToken(name=name, domain=domain, **more)
+        request = api_people.CreateToken(name=name, domain=domain, **more)
         code, answer = await self.ask(served, Verb.TOKEN_CREATE, request)
         assert code == "", answer
         return str(answer["token"])
@@ -42,7 +42,7 @@ class World(mic_world.World):
     async def login(self, served: service.Mic, name: str, domain: str = "", **more: Any) -> Any:
         """(code, answer) of a login without a token."""
         source = {key: more.pop(key) for key in ("source",) if key in more}
-        request = apitypes_people.Login(name=name, domain=domain, **{"password": WORDS, **more})
+        request = api_people.Login(name=name, domain=domain, **{"password": WORDS, **more})
         return await self.ask(served, Verb.LOGIN, request, token="", **source)
 
     async def who(self, served: service.Mic, token: str) -> Any:

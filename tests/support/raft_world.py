@@ -15,11 +15,11 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import names
 from coordinator.store import commands, image, mvcc
 from coordinator.store.backends.raft import announcements, catching_up, commit_notes, core, log, messages
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot, transfer
 from tests.support import store_disk
+from tiercast_core import names
 
 CLUSTER = names.ClusterId("world")
 SNAPSHOT_EVERY = 25

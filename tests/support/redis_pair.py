@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from coordinator import names
-from coordinator.config import model, standby
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.document import model, standby
 
 REDIS: dict[str, Any] = {"command": ["redis-server"], "standby": ["redis-server"], "synced": ["true"]}
 PEER = {"command": ["redis-server", "{address:redis1}:{port:redis1}"]}

@@ -10,9 +10,9 @@ import subprocess
 import sys
 import tempfile
 
-from coordinator import program
 from distribution import archive, build, interpreter, wheels
 from tests.released import releases
+from tiercast_core import program
 
 CHECKOUT, WHEELS = build.CHECKOUT, build.WHEELS
 PLATFORM = wheels.Platform(platform.machine(), f"{sys.version_info[0]}.{sys.version_info[1]}")
@@ -81,7 +81,7 @@ class Builder:
 
     def build(self, version, *edits):
         """Return the path of a new archive. Each edit is a module's path, a text in it, and the text's replacement."""
-        edits = (("coordinator/program.py", program.VERSION, version), *edits)
+        edits = (("tiercast_core/program.py", program.VERSION, version), *edits)
         paths = [self._folder / "lib" / "any" / name for name, _, _ in edits]
         originals = [path.read_text(encoding="utf-8") for path in paths]
         for path, text, (_, old, new) in zip(paths, originals, edits, strict=True):

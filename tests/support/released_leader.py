@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands, port
 from tests.support import mic_world
 

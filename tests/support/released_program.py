@@ -31,10 +31,12 @@ def install(place: pathlib.Path, commit: str) -> pathlib.Path:
     packages = environment / "lib" / f"python{sys.version_info[0]}.{sys.version_info[1]}" / "site-packages"
     paths = dict.fromkeys((str(source), sysconfig.get_path("purelib"), sysconfig.get_path("platlib")))
     (packages / "released.pth").write_text("\n".join(paths) + "\n", encoding="utf-8")
-    _describe(tomllib.loads((source / "pyproject.toml").read_text(encoding="utf-8"))["project"], packages)
+    project = tomllib.loads((source / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    _describe(project, packages)
+    module = project["scripts"]["tiercast"].partition(":")[0]
     program = environment / "bin" / "tiercast"
     program.write_text(
-        f"#!{environment}/bin/python\nimport sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n",
+        f"#!{environment}/bin/python\nimport sys\nfrom {module} import main\n\nsys.exit(main())\n",
         encoding="utf-8",
     )
     program.chmod(0o755)

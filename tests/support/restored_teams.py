@@ -2,8 +2,8 @@
 
 import msgspec
 
-from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import keys, records
+from coordinator.releases.rollout.rules import recovered_limits
+from coordinator.state import keys, records
 from coordinator.store import commands
 from tests.support import granted_teams
 from tests.support.granted_teams import source

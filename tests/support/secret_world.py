@@ -4,14 +4,14 @@ import contextlib
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import model, secret_references
-from coordinator.host import role_types
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages, messages
-from coordinator.trust import authority, certificates, secret_transfer, secret_values
 from tests.support import mic_world, people_world, shops
 from tiercast.api import base, secrets
+from tiercast_core import names
+from tiercast_core.document import model, secret_references
+from tiercast_core.host import role_types
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import join_messages, messages
+from tiercast_core.trust import authority, certificates, secret_transfer, secret_values
 
 NAME = "db/north"
 

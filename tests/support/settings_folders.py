@@ -2,10 +2,10 @@
 
 import msgspec
 
-from coordinator.cli.commands.keys.settings import kv_file
-from coordinator.config.key_schemas import checking
 from tiercast.api import kv
 from tiercast.settings import models
+from tiercast_cli.keys.settings import kv_file
+from tiercast_core.document.key_schemas import checking
 
 PREFIX = "/kv/shop/"
 

@@ -3,13 +3,13 @@
 import json
 from typing import Any
 
-from coordinator import names
-from coordinator.config import model
 from coordinator.mic import service
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import effective, messages, objects
 from tests.support import builders, mic_world
 from tiercast.api import base, stages
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import effective, messages, objects
 
 Verb = base.Verb
 SERVERS = ("n1", "n2", "n3", "n4")

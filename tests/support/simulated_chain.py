@@ -12,15 +12,15 @@ import re
 import msgspec
 import yaml
 
-from coordinator import names
-from coordinator.config import applications, initial_document, topology
-from coordinator.host import role_types
-from coordinator.mic.request import context
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import by_application, effective, messages
+from coordinator.request import context
 from tests.support import agent_status, mic_world
 from tiercast.api import base, people, program_messages, programs
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.document import applications, initial_document, topology
+from tiercast_core.host import role_types
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import by_application, effective, messages
 
 EXAMPLE = pathlib.Path(__file__).with_suffix(".yaml")
 CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"

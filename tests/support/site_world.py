@@ -5,10 +5,10 @@ import json
 import anyio
 import msgspec
 
-from coordinator.config import model, published_keys
-from coordinator.propagation.keys import hash_tree, origin
 from tests.support import conditions, mic_world, owned_world
 from tiercast.api import base
+from tiercast_core.document import model, published_keys
+from tiercast_core.propagation.keys import hash_tree, origin
 
 V = base.Verb
 SCHEMA = {

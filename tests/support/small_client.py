@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import program
 from distribution import client_wheel
+from tiercast_core import program
 
 CHECKOUT = pathlib.Path(__file__).resolve().parents[2]
 

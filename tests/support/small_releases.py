@@ -7,9 +7,9 @@ import re
 import shutil
 import sys
 
-from coordinator.support import zstd
 from distribution import archive
 from tests.support import release_builds
+from tiercast_core.support import zstd
 
 PRINTS_VERSION = "print(VERSION)"
 _WAITS_FOR_DISK = re.compile(r"_sync_file_system\(prefix\)|os\.fsync\(.*")  # which all other tests keep busy
@@ -23,7 +23,7 @@ def main():
 def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLATFORM, **described):
     """Return the folder of a release whose `tiercast` command runs `code`."""
     top = directory / f"release-{version}"
-    start = top / "lib" / "any" / "coordinator" / "cli" / "start.py"
+    start = top / "lib" / "any" / "tiercast_cli" / "start.py"
     start.parent.mkdir(parents=True)
     start.write_text(_MAIN.format(version=version, code=code))
     client = pathlib.Path("tiercast/connection/portable")

@@ -5,9 +5,9 @@ from typing import Any
 
 import yaml
 
-from coordinator.config import expansion, model, reading
-from coordinator.host import role_types
 from tiercast.api import findings
+from tiercast_core.document import expansion, model, reading
+from tiercast_core.host import role_types
 
 CATALOGUE = role_types.load()
 TEXT = """\

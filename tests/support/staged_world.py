@@ -4,9 +4,9 @@ import contextlib
 
 import anyio
 
-from coordinator.mic.keyspace.stages import observations
-from coordinator.mic.kv import guarded
-from coordinator.mic.settings.staged import controller, surveys
+from coordinator.keys import guarded
+from coordinator.keyspace.stages import observations
+from coordinator.settings.staged import controller, surveys
 from tests.support import conditions, owned_world, site_world
 from tiercast.api import base, readers, site_values, staged_changes
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from coordinator.config import model
 from tests.support import builders
+from tiercast_core.document import model
 
 PARAMS: dict[str, Any] = {
     "command": ["redis-server"],

@@ -16,11 +16,11 @@ import pysyncobj.node
 import pysyncobj.transport
 
 from bench import ports
-from coordinator import effects
 from coordinator.store import commands, image, leases, mvcc, port, watch
 from coordinator.store.backends import replica
 from tests.support import conditions, store_writer
 from tiercast import errors
+from tiercast_core import effects
 
 TICK_S: Final = 0.002
 LEADER: Final = 2  # of getStatus()["state"]

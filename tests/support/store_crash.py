@@ -16,17 +16,17 @@ from typing import Any
 
 import anyio
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.mic.state import bootstrap, keys
-from coordinator.propagation.protocol import objects
 from coordinator.runtime import server_state
-from coordinator.runtime.server_commands import bootstrap as server_commands_bootstrap
 from coordinator.runtime.store import files, handover, member_setup
+from coordinator.state import bootstrap, keys
 from coordinator.store import commands, membership
 from coordinator.store.backends.raft.disk import journal
-from coordinator.trust import authority
 from tiercast.common import clock, settings
+from tiercast_cli.local.coordinator import bootstrap as server_commands_bootstrap
+from tiercast_core import names
+from tiercast_core.host import disk
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority
 
 ACTS = (
     "fsync", "fdatasync", "pwritev", "pwrite", "write", "rename", "replace", "unlink", "rmdir", "mkdir", "ftruncate",

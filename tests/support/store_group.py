@@ -10,12 +10,12 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from bench import ports
-from coordinator import names
 from coordinator.store import commands
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import transport
 from tests.support import conditions, store_disk, store_writer
 from tiercast import errors
+from tiercast_core import names
 
 CLUSTER = names.ClusterId("c1")
 MEMBERS = ("m1", "m2", "m3")

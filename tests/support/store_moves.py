@@ -21,12 +21,12 @@ import msgspec
 
 from bench.store import group as groups
 from bench.store import ours
-from coordinator import names
 from coordinator.runtime.store import member_setup
 from coordinator.store.backends import raft
-from coordinator.trust import authority
 from tests.support import store_copier
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.trust import authority
 
 POLL_S = 0.05
 MOVE_S = 60.0

@@ -10,11 +10,11 @@ import random
 import sys
 import time
 
-from coordinator import names
 from coordinator.store import commands
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import member
 from tests.support import store_disk
+from tiercast_core import names
 
 CLUSTER = names.ClusterId("c1")
 TASKS = 8

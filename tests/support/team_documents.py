@@ -2,9 +2,9 @@
 
 import json
 
-from coordinator.config import expansion
 from tests.support import source_documents
 from tiercast.api import findings
+from tiercast_core.document import expansion
 
 TEXT = """
 schema: tiercast/2

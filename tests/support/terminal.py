@@ -16,11 +16,12 @@ import msgspec
 
 from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers, problems
-from coordinator.cli import main, session
 from tests.support import builders, fake_mic, hints
 from tiercast import errors
 from tiercast.api import base, routes
 from tiercast.connection import api_client, contexts
+from tiercast_cli import main
+from tiercast_cli.console import session
 
 WALL_S = 1_790_000_000.0
 

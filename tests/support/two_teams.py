@@ -9,14 +9,14 @@ import json
 import msgspec
 import yaml
 
-from coordinator import names
-from coordinator.config import applications, expansion, model
-from coordinator.mic.rollout.actions import controller
-from coordinator.mic.state import state
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import by_application, effective, messages, restarts
+from coordinator.releases.rollout.actions import controller
+from coordinator.state import state
 from tests.support import mic_world
 from tiercast.api import base, stages
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, model
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import by_application, effective, messages, restarts
 
 SERVERS = ("north-a", "south-a")
 PROGRAMS = ("shop", "signs")

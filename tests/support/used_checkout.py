@@ -2,9 +2,9 @@
 
 import shutil
 
-from tests.support import release_builds
+from tests.support import packages, release_builds
 
-FOLDERS = ("bench", "client", "coordinator", "distribution", "examples", "nodeagent", "tiercast")
+FOLDERS = (*packages.SHIPPED, "client", "distribution", "examples")
 FILES = (".dockerignore", ".gitignore", "Dockerfile", "LICENSE", "README.md", "pyproject.toml", "requirements.lock")
 PRIVATE_TEXT = b"a private value of the used checkout"
 PRIVATE_FILES = (

@@ -5,6 +5,7 @@ import pathlib
 import re
 from collections.abc import Iterator
 
+from tests.support import packages
 from tests.tidy import tree
 
 FUNCTION_LINES = 60
@@ -105,7 +106,7 @@ def test_one_module_alone_knows_which_zstd_this_python_has() -> None:
         for node in tree.nodes(path)
         if any(name.partition(".")[0] in {"backports", "compression"} for name in imported(node))
     }
-    assert found == {"coordinator/support/zstd.py"}
+    assert found == {"tiercast_core/support/zstd.py"}
 
 
 def test_a_test_that_stops_a_program_waits_until_it_has_stopped() -> None:
@@ -132,7 +133,7 @@ def test_no_command_goes_through_a_shell() -> None:
 
 def test_no_setting_of_the_product_reaches_the_plain_transport() -> None:
     """The product imports nothing of the bench, and opens no listener and no dial of a network without TLS."""
-    for path in tree.python_files("coordinator", "nodeagent", "tiercast"):
+    for path in tree.python_files(*packages.PRODUCT):
         for node in tree.nodes(path):
             if isinstance(node, ast.Import):
                 assert not any(alias.name.split(".")[0] == "bench" for alias in node.names), path

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from coordinator.cli import main
 from tests.support.command_tree import commands, flags, options, wrong_with
 from tests.tidy import tree
+from tiercast_cli import main
 
 PAGE = tree.ROOT / "docs" / "reference" / "commands.md"
 MARK = "<!-- from here on: what the commands say of themselves -->\n"

@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 
-from coordinator import names
-from coordinator.config import document_pair, expansion, model, reading, schema
-from coordinator.config.changes import transition
-from coordinator.config.migration import kinds, mic, steps
-from coordinator.config.reading import yaml_text
-from coordinator.host import role_types
 from tests.support import source_documents
 from tests.tidy import tree
+from tiercast_core import names
+from tiercast_core.document import document_pair, expansion, model, reading, schema
+from tiercast_core.document.changes import transition
+from tiercast_core.document.migration import kinds, mic, steps
+from tiercast_core.formats import yaml_text
+from tiercast_core.host import role_types
 
 FOLDER = tree.ROOT / "docs" / "reference"
 PAGES = {

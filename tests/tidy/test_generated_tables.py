@@ -14,14 +14,15 @@ import msgspec
 import pytest
 
 from coordinator.api.responses import statuses
-from coordinator.cli import exits
-from coordinator.propagation import operations
-from coordinator.support import metric_catalogue
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import params as job_params
+from tests.support import packages
 from tests.tidy import table_links, tree
 from tiercast import errors
 from tiercast.api import routes
+from tiercast_cli.console import exits
+from tiercast_core.propagation import operations
+from tiercast_core.support import metric_catalogue
 
 DOCS = tree.ROOT / "docs"
 OPERATIONS_PAGE = "design/protocol-operations.md"
@@ -187,7 +188,7 @@ def test_the_table_of_error_codes_has_every_code():
 
 def test_every_metric_that_the_code_names_is_in_the_catalogue():
     """Some metrics exist only in rare states, in which a wrong name would make the whole scrape fail."""
-    nodes = (node for path in tree.python_files("coordinator", "nodeagent", "tiercast") for node in tree.nodes(path))
+    nodes = (node for path in tree.python_files(*packages.PRODUCT) for node in tree.nodes(path))
     calls = (node for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute))
     uses = {
         (call.func.attr, call.args[0].value)

@@ -42,12 +42,17 @@ def test_no_module_of_a_worker_node_loads_what_is_heavy() -> None:
 
 def test_a_worker_node_verifies_signatures_and_knows_no_certificates() -> None:
     """X.509 costs 2 MiB in each; a node has a Unix socket and no TLS."""
-    assert complaint(["nodeagent.main.node"], ("cryptography.x509", "coordinator.trust.authority")) == ""
+    assert complaint(["nodeagent.main.node"], ("cryptography.x509", "tiercast_core.trust.authority")) == ""
 
 
 def test_a_site_relay_loads_neither_the_coordinator_nor_the_store() -> None:
     """Every branch runs a relay, and these packages cost it about 6 MiB."""
-    assert complaint(["coordinator.runtime.relay.ic"], ("coordinator.mic", "coordinator.store")) == ""
+    assert (
+        complaint(
+            ["coordinator.ic.ic"], ("coordinator.mic", "coordinator.request", "coordinator.state", "coordinator.store")
+        )
+        == ""
+    )
 
 
 def test_a_server_agent_loads_the_list_of_services_only_on_first_use() -> None:
@@ -55,12 +60,11 @@ def test_a_server_agent_loads_the_list_of_services_only_on_first_use() -> None:
 
 
 def test_the_command_line_starts_without_what_is_heavy() -> None:
-    start = [name for name in modules("coordinator/cli") if name == "coordinator.cli.main"]
-    assert complaint(start) == ""
+    assert complaint(["tiercast_cli.main"]) == ""
 
 
 def test_a_role_type_is_looked_up_without_what_is_heavy() -> None:
-    types = [name for name in modules("coordinator/runtime") if name == "coordinator.runtime.types"]
+    types = ["coordinator.role_types"]
     types += [name for name in modules("nodeagent/roles") if name.endswith("_type")]
     assert complaint(types) == ""
 

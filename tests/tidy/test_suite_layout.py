@@ -4,14 +4,13 @@ import re
 
 import pytest
 
+from tests.support import packages
 from tests.tidy import tree
 
 IMPORT = re.compile(r"^[ \t]*(?:from (?:tests|\.)[\w.]* import (?:\([^)]*\)|.*)|import tests\..*)", re.MULTILINE)
 TEST_NAME = re.compile(r"\btest_\w+")
 UNIT = tree.ROOT / "tests" / "unit"
 WITHOUT_PACKAGE = {"released", "testing"}
-AREAS = {"requests", "keys", "release_engine", "accounts", "servers", "store", "status"}
-"""The folders for `coordinator/mic`, which are the rows of the table in docs/architecture.md."""
 
 
 def imported_tests(source: str) -> list[str]:
@@ -43,19 +42,15 @@ def test_no_module_imports_a_test_file() -> None:
     assert not found, "move what the files share into a module without tests"
 
 
-def test_every_folder_of_unit_tests_mirrors_a_package_or_an_area_of_the_coordinator() -> None:
+def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
     folders = {path.parent.relative_to(UNIT).as_posix() for path in UNIT.rglob("test_*.py")} - WITHOUT_PACKAGE
-    of_coordinator = {folder for folder in folders if folder.startswith("coordinator/mic")}
-    assert of_coordinator == {f"coordinator/mic/{area}" for area in AREAS}
-    assert not [
-        folder for folder in folders - of_coordinator if folder == "." or not any((tree.ROOT / folder).glob("*.py"))
-    ]
+    assert not [folder for folder in folders if folder == "." or not any((tree.ROOT / folder).glob("*.py"))]
 
 
 def test_every_test_that_an_example_in_the_product_names_exists() -> None:
     named = {
         name
-        for path in tree.python_files("coordinator", "nodeagent", "tiercast")
+        for path in tree.python_files(*packages.PRODUCT)
         for name in re.findall(r"`(test_\w+)`", path.read_text(encoding="utf-8"))
     }
     assert named

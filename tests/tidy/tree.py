@@ -6,8 +6,10 @@ import gc
 import pathlib
 from collections.abc import Iterator
 
+from tests.support import packages
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PRODUCT = ("coordinator", "nodeagent", "tiercast", "bench")
+PRODUCT = packages.SHIPPED
 FOLDERS = (*PRODUCT, "tests", "docs", "examples", ".ci", "scripts")
 TEXT_SUFFIXES = {
     ".py",

@@ -12,10 +12,10 @@ import msgspec
 
 from tiercast.api import backlog, group_states, job_messages, machine_facts, verbs
 from tiercast.api import findings as config_findings
-from tiercast.api import forecast as apitypes_forecast
-from tiercast.api import holds as apitypes_holds
-from tiercast.api import problems as apitypes_problems
-from tiercast.api import stages as apitypes_stages
+from tiercast.api import forecast as api_forecast
+from tiercast.api import holds as api_holds
+from tiercast.api import problems as api_problems
+from tiercast.api import stages as api_stages
 from tiercast.api import steps as change_steps
 from tiercast.common import names
 
@@ -107,7 +107,7 @@ class Validated(msgspec.Struct, frozen=True):
     """The application that the request named, which confirms that the response is limited to that application."""
 
 
-class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
+class Plan(api_stages.Options, frozen=True, forbid_unknown_fields=True):
     """Requests a plan, which describes what applying a document would change. The rollout options are the same as
     in `Apply`.
     """
@@ -145,7 +145,7 @@ class Planned(msgspec.Struct, frozen=True):
     """The join tokens and CLI contexts whose address stops working after the migration's last step, each with the
     command to use instead.
     """
-    forecast: apitypes_forecast.Forecast | None = None
+    forecast: api_forecast.Forecast | None = None
     """Which programs will restart where, when and why. It is null if the change is impossible."""
     applications: tuple[str, ...] = ()
     """The applications that the change concerns, or nothing for the whole system."""
@@ -153,7 +153,7 @@ class Planned(msgspec.Struct, frozen=True):
     """The plan of each release, if the change starts several."""
 
 
-@apitypes_stages.with_options()
+@api_stages.with_options()
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     source: Source
     if_revision: int = 0
@@ -188,7 +188,7 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 # A rollback ignores the document's stages and maintenance window. Its default `keep` comes from the changes that it
 # undoes, or from the `rollout` section of the document.
-@apitypes_stages.with_options("strand", "replace", ..., without=("stages_default",))
+@api_stages.with_options("strand", "replace", ..., without=("stages_default",))
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     to: int = 0
     """The revision to roll back to. 0 means the last revision that is known to work, which `HistoryView.back`
@@ -234,7 +234,7 @@ class Applied(msgspec.Struct, frozen=True):
     """
     auto_revert: bool = False
     """Whether the coordinator watches the servers and reverts the change if one of them fails."""
-    forecast: apitypes_forecast.Forecast | None = None
+    forecast: api_forecast.Forecast | None = None
     """Which programs will restart where, when and why."""
     applications: tuple[str, ...] = ()
     """The applications that take part in the release, or nothing for the whole system."""
@@ -324,13 +324,13 @@ class RolloutView(msgspec.Struct, frozen=True):
     """The servers that went offline during this rollout while their restart was due, so that they may still run an
     earlier revision. The list may be truncated.
     """
-    change: apitypes_stages.Release | None = None
+    change: api_stages.Release | None = None
     """The progress of the programs that this revision changes, and of those that depend on them. Its `state` is `done`
     if all reachable servers run them, `running`, `failed`, or what they wait for: `scheduled`, `frozen` or `paused`.
     The field is set only in the response for the active rollout, and only if `state` alone does not say the same.
     It is also set if the revision has passed a staged rollout, and only that rollout has superseded it.
     """
-    releases: tuple[apitypes_stages.Release, ...] = ()
+    releases: tuple[api_stages.Release, ...] = ()
     """All unfinished releases, if `change` is set."""
     first_revision: int = 0
     """The revision with which the release began, if other changes have since given the release this revision."""
@@ -491,9 +491,9 @@ class StatusView(msgspec.Struct, frozen=True):
     """The number of connected servers for each Tiercast version. The key is empty for servers that do not report
     a version.
     """
-    trial: apitypes_stages.Trial | None = None
+    trial: api_stages.Trial | None = None
     """The revision that will be reverted unless a user confirms it, if there is one."""
-    holds: tuple[apitypes_holds.Hold, ...] = ()
+    holds: tuple[api_holds.Hold, ...] = ()
     """The current maintenance periods and freezes, sorted by their end. At most 50 are listed."""
     migration: str = ""
     """The id of the migration in progress."""
@@ -528,7 +528,7 @@ class StatusView(msgspec.Struct, frozen=True):
     low_disks: tuple[LowDisk, ...] = ()
     """The 50 file systems with the least free space, among those that are nearly full."""
     low_disks_count: int = 0
-    problems: tuple[apitypes_problems.OpenProblem, ...] | None = None
+    problems: tuple[api_problems.OpenProblem, ...] | None = None
     """The open problems, worst first. At most 1,000 are listed. The field is null for a coordinator before 0.5.0."""
     problems_count: int = 0
     lacks_source: bool | msgspec.UnsetType = msgspec.UNSET

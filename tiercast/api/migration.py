@@ -4,7 +4,7 @@ from typing import Literal
 
 import msgspec
 
-from tiercast.api import base as apitypes_base
+from tiercast.api import base as api_base
 from tiercast.common import names
 
 
@@ -49,7 +49,7 @@ class MigrationView(msgspec.Struct, frozen=True):
     """The preconditions of the next step that are not met."""
     asks: tuple[str, ...] = ()
     """The new addresses of the API. The next step waits until an administrator has sent a request to one of them."""
-    waits_for: tuple[apitypes_base.Blocking, ...] = ()
+    waits_for: tuple[api_base.Blocking, ...] = ()
     """The servers that the migration is waiting for, ordered by name."""
     left_out: int = 0
     """The number of servers that the migration is waiting for but that `waits_for` does not list."""

@@ -3,10 +3,10 @@
 import msgspec
 
 from tiercast.api import base
-from tiercast.api import stages as apitypes_stages
+from tiercast.api import stages as api_stages
 
 
-@apitypes_stages.with_options(without=("strand",))
+@api_stages.with_options(without=("strand",))
 class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The rollout options of a request that changes secrets."""
 

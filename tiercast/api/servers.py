@@ -1,12 +1,12 @@
 """Defines the requests with which administrators manage join tokens, and accept or expel (revoke) servers.
 
 The request that a joining machine sends is not defined here. That machine has no API token, so it proves that it
-knows a join token instead; see `coordinator.propagation.protocol.join_messages`.
+knows a join token instead; see `tiercast_core.propagation.protocol.join_messages`.
 """
 
 import msgspec
 
-from tiercast.api import secrets as apitypes_secrets
+from tiercast.api import secrets as api_secrets
 
 
 class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -105,7 +105,7 @@ class Seat(msgspec.Struct, frozen=True):
     state: str
     """The server's state: `placed` on a site, `parked` (unassigned) or `expelled` (revoked)."""
     site: str = ""
-    secrets: tuple[apitypes_secrets.Known, ...] = ()
+    secrets: tuple[api_secrets.Known, ...] = ()
     """In the response to `expel`, the secrets that the server has received at any time."""
     warning: str = ""
     """In the response to `expel`, a warning if the server has not stopped its programs."""

@@ -9,7 +9,7 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """The client's name for `coordinator.effects.Clock`, which belongs to the contract of role types."""
+    """The client's name for `tiercast_core.effects.Clock`, which belongs to the contract of role types."""
 
     def monotonic(self) -> float: ...
 

@@ -1,4 +1,4 @@
-"""Defines the types of `coordinator.names` that appear in the API."""
+"""Defines the types of `tiercast_core.names` that appear in the API."""
 
 from typing import NewType
 

@@ -15,7 +15,7 @@ import msgspec
 
 TEXT_CHARACTERS = 300
 CHAIN = 10  # causes of one exception, and exceptions of one group, that are shown
-_OWN = ("tiercast", "coordinator", "nodeagent", "bench")
+_OWN = ("tiercast", "tiercast_cli", "tiercast_core", "coordinator", "nodeagent", "bench")
 _WITHOUT_INPUT = (
     ArithmeticError, AttributeError, EOFError, ImportError, IndexError, MemoryError, NameError, OSError, RecursionError,
     msgspec.MsgspecError,

@@ -7,13 +7,13 @@ from typing import Final
 import msgspec
 
 from coordinator.api.direct import backend, shortcut
+from coordinator.keys import single_keys, streams
 from coordinator.mic import dispatch, service
-from coordinator.mic.kv import single_keys, streams
-from coordinator.mic.request import context
-from coordinator.mic.settings import readers as kv_readers
-from coordinator.support import connection_errors
+from coordinator.request import context
+from coordinator.settings import readers as kv_readers
 from tiercast import errors
 from tiercast.api import base, frames, kv, readers, routes
+from tiercast_core.support import connection_errors
 
 _V = base.Verb
 VERBS: Final = frozenset(

@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterator
 
 from coordinator.api.direct import backend, session
 from coordinator.api.etcd import budgets
-from coordinator.hop import streams, tls_transport
-from coordinator.host import descriptors, logs
-from coordinator.mic.kv import limit_usage
-from coordinator.propagation.protocol import api_clients
-from coordinator.trust import tokens
+from coordinator.keys import limit_usage
 from tiercast import errors
 from tiercast.api import frames
 from tiercast.common import limits, redaction
+from tiercast_core.hop import streams, tls_transport
+from tiercast_core.host import descriptors, logs
+from tiercast_core.propagation.protocol import api_clients
+from tiercast_core.trust import tokens
 
 SERVICE = streams.Service(frames.PREFACE, frames.REQUEST_BYTES, limits.HELLO_S)
 RECHECK_S = 2.0  # a stream without changes ends this long after its token

@@ -20,11 +20,11 @@ import msgspec
 
 from coordinator.api.direct import backend, outgoing
 from coordinator.api.etcd import budgets
-from coordinator.host import logs
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base, frames, kv, readers
 from tiercast.common import limits
+from tiercast_core.host import logs
+from tiercast_core.support import connection_errors
 
 CALLS = 128  # in progress on one connection, without streams and waits
 CALL_BYTES = 4 * frames.REQUEST_BYTES  # of those calls

@@ -5,8 +5,8 @@ from typing import Final
 
 import msgspec
 
-from coordinator.mic.keyspace import key_access
-from coordinator.mic.kv import single_keys
+from coordinator.keys import single_keys
+from coordinator.keyspace import key_access
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import frames, kv

@@ -16,22 +16,22 @@ from typing import Final
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
 from coordinator.api.direct import backend
-from coordinator.config import model, upward_keys
-from coordinator.domains import accounts
+from coordinator.auth import accounts
+from coordinator.keys import operations, streams
+from coordinator.keyspace import ack_keys, ceilings
 from coordinator.mic import dispatch
-from coordinator.mic.keyspace import ack_keys, ceilings
-from coordinator.mic.kv import operations, streams
-from coordinator.mic.request import context, permissions
-from coordinator.mic.state import keys, state
-from coordinator.propagation.protocol import objects
+from coordinator.request import context, permissions
+from coordinator.state import keys, state
 from coordinator.store import port
-from coordinator.support import rate_limit
-from coordinator.trust import signing
 from tiercast import errors
 from tiercast.api import base, frames, kv, routes
 from tiercast.common import limits
+from tiercast_core import effects
+from tiercast_core.document import model, upward_keys
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.support import rate_limit
+from tiercast_core.trust import signing
 
 DOCUMENT_S: Final = 0.5  # for accounts of the master domain, whose rights do not depend on the document
 _COUNTED: Final = frozenset({base.Verb.KV_GET, base.Verb.KV_WATCH, frames.STREAM})

@@ -6,11 +6,11 @@ import grpc
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import client_certificates, refusals, service
-from coordinator.config import core_params, expansion, topology
-from coordinator.domains import accounts
-from coordinator.mic.state import membership
+from coordinator.auth import accounts
+from coordinator.state import membership
 from tiercast import errors
 from tiercast.common import endpoints, limits
+from tiercast_core.document import core_params, expansion, topology
 
 VERSION: Final = "3.4.31"
 """The version of the etcd API that Tiercast reports. Clients choose features by this version. For example,

@@ -12,15 +12,15 @@ from typing import Any, Final
 
 from cryptography import x509
 
-from coordinator import names
 from coordinator.api.etcd import refusals
-from coordinator.domains import accounts
-from coordinator.mic.keyspace import key_access
-from coordinator.mic.request import context as request_context
-from coordinator.mic.state import token_table
-from coordinator.propagation.protocol import objects
-from coordinator.trust import certificates, peers, tls, tokens
+from coordinator.auth import accounts
+from coordinator.keyspace import key_access
+from coordinator.request import context as request_context
+from coordinator.state import token_table
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import certificates, peers, tls, tokens
 
 AUTH_PROPERTY: Final = "x509_pem_cert"
 """The property of gRPC's auth context that holds the client certificate."""

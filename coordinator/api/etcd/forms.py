@@ -9,7 +9,7 @@ import grpc
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import ranges, refusals, spans
-from coordinator.mic.keyspace import key_access
+from coordinator.keyspace import key_access
 from coordinator.store import commands
 from tiercast.common import limits
 

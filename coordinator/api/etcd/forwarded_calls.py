@@ -22,9 +22,9 @@ from coordinator.api.etcd import (
     refusals,
     service,
 )
-from coordinator.config import core_params, topology
-from coordinator.mic.request import context as request_context
+from coordinator.request import context as request_context
 from tiercast import errors
+from tiercast_core.document import core_params, topology
 
 CLIENT: Final = b"tiercast-client"
 CERTIFICATE: Final = b"tiercast-certificate"

@@ -19,17 +19,17 @@ import grpc
 from aetcd.rpc import rpc_pb2
 from google.protobuf import message as protobuf
 
-from coordinator import names
 from coordinator.api.etcd import forms, listener, refusals, service, spans
-from coordinator.hop import parent_requests
+from coordinator.keyspace import key_access, transactions
 from coordinator.mic import service as mic_service
-from coordinator.mic.keyspace import key_access, transactions
-from coordinator.propagation import operations
-from coordinator.propagation.keys import messages
-from coordinator.propagation.parent import requests
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.hop import parent_requests
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.keys import messages
+from tiercast_core.propagation.parent import requests
 
 METHODS = ("Put", "DeleteRange", "Txn")
 LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`

@@ -17,9 +17,9 @@ import msgspec
 from google.protobuf import message as protobuf
 
 from coordinator.api.etcd import budgets, http2, http2_headers, http2_server, refusals
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core.support import connection_errors
 
 REQUEST_BYTES: Final = 2 * limits.KV_TXN_BYTES
 DETAIL_CHARACTERS: Final = 1000  # percent-encoding can make them twelve times as long

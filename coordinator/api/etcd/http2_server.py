@@ -24,10 +24,10 @@ from typing import Any, Final
 
 from coordinator.api.etcd import budgets, client_certificates, http2, logins, responders
 from coordinator.api.http import connections
-from coordinator.hop import tls_transport
-from coordinator.support import connection_errors, tcp
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core.hop import tls_transport
+from tiercast_core.support import connection_errors, tcp
 
 CLOSE_S: Final = 0.2  # for the client to read the last responses
 CHECK_S: Final = 2.0  # between two checks for progress

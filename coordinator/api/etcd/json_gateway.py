@@ -21,8 +21,8 @@ from coordinator.api.etcd import (
     refusals,
     service,
 )
-from coordinator.support import connection_errors
 from tiercast import errors
+from tiercast_core.support import connection_errors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The path prefixes of the JSON API. Clients written for etcd 3.3 and older use the second and the third prefix."""

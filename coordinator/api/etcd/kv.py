@@ -8,10 +8,10 @@ import grpc
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import ranges, refusals, service, snapshot, spans, transactions
-from coordinator.domains import accounts
-from coordinator.mic.keyspace import transactions as keyspace_transactions
-from coordinator.mic.kv import operations
-from coordinator.mic.state import keys
+from coordinator.auth import accounts
+from coordinator.keys import operations
+from coordinator.keyspace import transactions as keyspace_transactions
+from coordinator.state import keys
 from coordinator.store import commands
 from tiercast import errors
 

@@ -18,13 +18,13 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import names
 from coordinator.api.etcd import leader_connection, refusals
-from coordinator.hop import credentials, tls_transport
-from coordinator.host import logs
-from coordinator.support import tcp
 from tiercast import errors
 from tiercast.common import endpoints, redaction
+from tiercast_core import names
+from tiercast_core.hop import credentials, tls_transport
+from tiercast_core.host import logs
+from tiercast_core.support import tcp
 
 CHECK_S: Final = 0.5
 QUORUM_S: Final = 8.0  # an election takes about 2 s

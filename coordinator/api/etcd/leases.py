@@ -9,8 +9,8 @@ import grpc
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import refusals, service, spans
-from coordinator.mic.kv import leases, operations
-from coordinator.mic.request import context
+from coordinator.keys import leases, operations
+from coordinator.request import context
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import limits

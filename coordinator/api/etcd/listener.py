@@ -35,14 +35,14 @@ from coordinator.api.etcd import (
 )
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
-from coordinator.host import descriptors
+from coordinator.keys import limit_usage
 from coordinator.mic import service as mic_service
-from coordinator.mic.kv import limit_usage
-from coordinator.support import tcp
-from coordinator.trust import tls
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits, redaction
+from tiercast_core.host import descriptors
+from tiercast_core.support import tcp
+from tiercast_core.trust import tls
 
 _V = base.Verb
 _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Watch"

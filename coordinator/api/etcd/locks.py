@@ -16,14 +16,14 @@ import grpc
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import lock_messages, ranges, refusals, service, snapshot, spans, transactions
-from coordinator.host import logs
-from coordinator.mic.keyspace import transactions as keyspace_transactions
-from coordinator.mic.kv import leases, operations
-from coordinator.mic.request import context
-from coordinator.mic.state import keys as state_keys
+from coordinator.keys import leases, operations
+from coordinator.keyspace import transactions as keyspace_transactions
+from coordinator.request import context
+from coordinator.state import keys as state_keys
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import kv
+from tiercast_core.host import logs
 
 DEFAULT_TTL_S: Final = 60.0  # of the lease that is granted for a request without one, as in etcd
 EXPIRED: Final = "mutex: session is expired"

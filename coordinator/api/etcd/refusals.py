@@ -8,7 +8,7 @@ from typing import Final
 
 import grpc
 
-from coordinator.mic.keyspace import ceilings
+from coordinator.keyspace import ceilings
 from tiercast import errors
 
 _CODE = grpc.StatusCode

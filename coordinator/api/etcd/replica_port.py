@@ -27,9 +27,9 @@ from coordinator.api.etcd import (
     replica_reads,
     service,
 )
-from coordinator.propagation.keys import grants, snapshot
-from coordinator.support import dns_names
 from tiercast.common import endpoints
+from tiercast_core.propagation.keys import grants, snapshot
+from tiercast_core.support import dns_names
 
 _NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")

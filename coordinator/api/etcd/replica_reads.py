@@ -19,12 +19,12 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import ranges, refusals, service, spans, watches
-from coordinator.hop.keys import replica
-from coordinator.propagation.keys import grants, hash_tree, snapshot
-from coordinator.propagation.keys import history as key_history
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core.hop.keys import replica
+from tiercast_core.propagation.keys import grants, hash_tree, snapshot
+from tiercast_core.propagation.keys import history as key_history
 
 _HEALTH_PROBE = spans.from_request_range(b"health", b"")
 """The key that `etcdctl endpoint health` reads. etcdctl reports success if the read works or permission is denied."""

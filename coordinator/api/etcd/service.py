@@ -25,14 +25,14 @@ from coordinator.api.etcd import (
     not_served,
     refusals,
 )
-from coordinator.host import logs
 from coordinator.mic import service as mic_service
-from coordinator.mic.request import context as request_context
+from coordinator.request import context as request_context
 from coordinator.store import port
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits
+from tiercast_core.host import logs
+from tiercast_core.support import connection_errors
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"

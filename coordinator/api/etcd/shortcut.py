@@ -8,10 +8,10 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import client_certificates, grpc_server, ranges, service, spans
-from coordinator.mic.kv import single_keys
+from coordinator.keys import single_keys
 from coordinator.store import commands, port
-from coordinator.support import connection_errors
 from tiercast import errors
+from tiercast_core.support import connection_errors
 
 CREDENTIALS: Final = 256  # whose shortcuts are kept
 

@@ -7,8 +7,8 @@ from typing import Final, Self
 import grpc
 
 from coordinator.api.etcd import refusals, spans
-from coordinator.mic.kv import operations
-from coordinator.mic.state import keys
+from coordinator.keys import operations
+from coordinator.state import keys
 from coordinator.store import commands, port
 from tiercast import errors
 

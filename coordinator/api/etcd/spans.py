@@ -11,7 +11,7 @@ import grpc
 import msgspec
 
 from coordinator.api.etcd import refusals
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands, port
 from tiercast.common import limits
 

@@ -16,9 +16,9 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import forms, ranges, refusals, service, snapshot, spans, steps
-from coordinator.mic.keyspace import transactions
-from coordinator.mic.kv import operations as kv_operations
-from coordinator.mic.state import keys
+from coordinator.keys import operations as kv_operations
+from coordinator.keyspace import transactions
+from coordinator.state import keys
 from coordinator.store import commands, mvcc, port
 from tiercast import errors
 from tiercast.common import limits

@@ -18,8 +18,8 @@ import msgspec
 from aetcd.rpc import kv_pb2, rpc_pb2
 
 from coordinator.api.etcd import ranges, refusals, service, spans
-from coordinator.mic.kv import operations
-from coordinator.mic.request import context
+from coordinator.keys import operations
+from coordinator.request import context
 from coordinator.store import port
 from tiercast import errors
 from tiercast.common import limits

@@ -16,9 +16,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import names
 from tiercast import errors
 from tiercast.api import base
+from tiercast_core import names
 
 ANSWERS = 512
 ANSWERS_BYTES = 32 * 1024 * 1024

@@ -22,11 +22,11 @@ from collections.abc import Iterator
 
 from aiohttp import web
 
-from coordinator.hop import tls_transport
-from coordinator.host import logs
-from coordinator.support import connection_errors, tcp
-from coordinator.trust import connection_limit
 from tiercast.common import limits
+from tiercast_core.hop import tls_transport
+from tiercast_core.host import logs
+from tiercast_core.support import connection_errors, tcp
+from tiercast_core.trust import connection_limit
 
 HEAD_S = 10.0
 SHUTDOWN_S = 2.0  # do not wait longer for clients to close

@@ -23,11 +23,11 @@ import anyio
 import msgspec
 from aiohttp import web
 
-from coordinator import effects
-from coordinator.host import metrics
-from coordinator.support import metric_catalogue
 from tiercast import errors
 from tiercast.api import views
+from tiercast_core import effects
+from tiercast_core.host import metrics
+from tiercast_core.support import metric_catalogue
 
 VIEWERS = 600
 RING = 1_024

@@ -11,14 +11,14 @@ from typing import Protocol
 import anyio
 import msgspec
 
-from coordinator import effects
 from coordinator.api.http import answer_cache
 from coordinator.api.requests import parameters
 from coordinator.api.responses import problems
-from coordinator.propagation.parent import requests
 from tiercast import errors
 from tiercast.api import base, routes, sparse, views
 from tiercast.common import limits
+from tiercast_core import effects
+from tiercast_core.propagation.parent import requests
 
 ENDING = frozenset(
     (

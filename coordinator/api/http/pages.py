@@ -15,8 +15,8 @@ from collections.abc import Mapping
 
 from aiohttp import hdrs, web
 
-from coordinator.support import states
 from tiercast import errors
+from tiercast_core.support import states
 
 INDEX = "index.html"
 TABLES = "tables.js"

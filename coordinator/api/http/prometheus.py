@@ -13,10 +13,10 @@ from aiohttp import hdrs, web
 from coordinator.api.http import forwarding, session
 from coordinator.api.requests import parameters, selectors
 from coordinator.api.responses import problems
-from coordinator.host import metrics
-from coordinator.support import metric_catalogue
 from tiercast import errors
 from tiercast.api import base, measurements, routes, views
+from tiercast_core.host import metrics
+from tiercast_core.support import metric_catalogue
 
 _ROUTE = routes.BY_VERB[base.Verb.METRICS]
 _LIST = routes.BY_VERB[base.Verb.SERVERS]

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import hdrs, web
 
-from coordinator import effects
 from coordinator.api.http import forwarding
-from coordinator.propagation.protocol import api_clients
-from coordinator.trust import tokens
 from tiercast.api import routes
 from tiercast.connection import api_client
+from tiercast_core import effects
+from tiercast_core.propagation.protocol import api_clients
+from tiercast_core.trust import tokens
 
 INTERRUPT_S = 5.0  # between the interruptions of watches, each of which lets a client try the new address
 _SWEEP_CONNECTIONS = 64  # closed connections are forgotten once they may be half of at least this many

@@ -5,8 +5,8 @@ import logging
 
 from aiohttp import http_exceptions, web
 
-from coordinator.host import logs, metrics
-from coordinator.support import connection_errors, metric_catalogue
+from tiercast_core.host import logs, metrics
+from tiercast_core.support import connection_errors, metric_catalogue
 
 _LOG = logs.Log("api")
 

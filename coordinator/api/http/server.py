@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import hdrs, web
 
-from coordinator import effects
 from coordinator.api import openapi
 from coordinator.api.http import (
     answer_cache,
@@ -30,11 +29,12 @@ from coordinator.api.http import (
 from coordinator.api.requests import bodies, build, parameters, selectors
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
-from coordinator.host import descriptors, metrics
-from coordinator.support import connection_errors, metric_catalogue, trace_context
 from tiercast import errors
 from tiercast.api import base, routes, sso, views
 from tiercast.common import limits
+from tiercast_core import effects
+from tiercast_core.host import descriptors, metrics
+from tiercast_core.support import connection_errors, metric_catalogue, trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
 LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the client can read the answer

@@ -22,12 +22,12 @@ from aiohttp import hdrs, web
 from cryptography import exceptions
 from cryptography.hazmat.primitives.ciphers import aead
 
-from coordinator import effects
 from coordinator.api.http import forwarding
 from coordinator.api.requests import bodies, parameters
 from coordinator.api.responses import problems
 from tiercast import errors
 from tiercast.api import base, kv, people, routes, sessions
+from tiercast_core import effects
 
 COOKIE = "__Host-tiercast"
 FORGERY = "X-CSRF-Token"

@@ -12,10 +12,10 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator.propagation.parent import requests
 from tiercast import errors
 from tiercast.api import base, findings
 from tiercast.common import decoding, limits, redaction, wording
+from tiercast_core.propagation.parent import requests
 
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator.api.requests import parameters
-from coordinator.support import name_lists
 from tiercast.api import holds, routes, stages
+from tiercast_core.support import name_lists
 
 OWN_CLIENT = "tiercast"
 """The User-Agent of the command line and the Python client. Both check what the user typed, and every release of them

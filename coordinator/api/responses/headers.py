@@ -8,8 +8,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import names
 from tiercast.api import base, routes
+from tiercast_core import names
 
 
 class ResponseHead(msgspec.Struct, frozen=True):

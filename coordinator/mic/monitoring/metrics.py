@@ -8,26 +8,26 @@ problems.
 from collections import Counter
 from collections.abc import Iterator
 
-from coordinator import names, program
-from coordinator.mic.backup import export
-from coordinator.mic.config import plan, progress_views
-from coordinator.mic.jobs import listing
-from coordinator.mic.kv import limit_usage, streams
-from coordinator.mic.outbox import backlogs, untaken
-from coordinator.mic.problems import of_settings, of_system, of_tokens, tracking
-from coordinator.mic.programs import role_lookup
-from coordinator.mic.request import context, health, rollout_history, server_requests
-from coordinator.mic.restarts import restart_status
-from coordinator.mic.rollout.reports import overview
-from coordinator.mic.servers import unplaced
-from coordinator.mic.settings import readers
-from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import lists, machines
-from coordinator.propagation import convergence, operations
+from coordinator.keys import limit_usage, streams
+from coordinator.keys.outbox import backlogs, untaken
+from coordinator.programs import role_lookup
+from coordinator.programs.jobs import listing
+from coordinator.releases.backup import export
+from coordinator.releases.revisions import plan, progress_views
+from coordinator.releases.rollout.reports import overview
+from coordinator.request import context, health, rollout_history, server_requests
+from coordinator.restarts import restart_status
+from coordinator.servers import unplaced
+from coordinator.settings import readers
+from coordinator.state import failover, server_counts
+from coordinator.status import lists, machines
+from coordinator.status.problems import of_settings, of_system, of_tokens, tracking
 from coordinator.store import port
-from coordinator.support import conditions, machine_metrics, metric_catalogue
-from coordinator.trust import certificates
 from tiercast.api import group_states, measurements, problems, views
+from tiercast_core import names, program
+from tiercast_core.propagation import convergence, operations
+from tiercast_core.support import conditions, machine_metrics, metric_catalogue
+from tiercast_core.trust import certificates
 
 COUNTED = 200  # servers queried for one response; the next response continues with the others
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default

@@ -13,16 +13,16 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.host import logs
-from coordinator.mic.config import revision_traces
-from coordinator.mic.request import context, rollout_history, server_requests
-from coordinator.mic.state import records
-from coordinator.propagation import convergence, operations, stopwatch
-from coordinator.propagation.protocol import messages
-from coordinator.support import trace_context
+from coordinator.releases.revisions import revision_traces
+from coordinator.request import context, rollout_history, server_requests
+from coordinator.state import records
 from tiercast import errors
 from tiercast.api import traces
+from tiercast_core import names
+from tiercast_core.host import logs
+from tiercast_core.propagation import convergence, operations, stopwatch
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.support import trace_context
 
 DETAILED = 20  # sites whose slowest server is queried
 REQUEST_TIMEOUT_S = 2.0

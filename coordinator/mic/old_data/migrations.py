@@ -2,12 +2,12 @@
 
 import msgspec
 
-from coordinator.config.migration import merge
-from coordinator.mic.config import plan, revision_traces
-from coordinator.mic.migration import merging
-from coordinator.mic.request import context
-from coordinator.mic.state import rollout_record, rollout_store
+from coordinator.releases.migration import merging
+from coordinator.releases.revisions import plan, revision_traces
+from coordinator.request import context
+from coordinator.state import rollout_record, rollout_store
 from tiercast.common import wording
+from tiercast_core.document.migration import merge
 
 
 async def adopt_older_changes(ctx: context.RequestContext) -> None:

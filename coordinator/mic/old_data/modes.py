@@ -6,15 +6,15 @@ the target. A mode therefore stays there while one of them runs a role that woul
 
 import msgspec
 
-from coordinator.config import changed_behaviour, topology
-from coordinator.mic.config import kept_source
-from coordinator.mic.request import change_events, context
-from coordinator.mic.state import keys, membership, prefetch, records
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.protocol import messages
+from coordinator.releases.revisions import kept_source
+from coordinator.request import change_events, context
+from coordinator.state import keys, membership, prefetch, records
 from coordinator.store import commands
-from coordinator.trust import signing
 from tiercast.common import wording
+from tiercast_core.document import changed_behaviour, topology
+from tiercast_core.propagation import mirror, signed_revision
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import signing
 
 CHECK_S = 2.0
 _KEYS = (keys.COMPATIBILITY, keys.RECENT_MODE, keys.COMMANDS_0_6)

@@ -11,19 +11,20 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator import role
-from coordinator.config import document_pair, redundancy, topology, yaml_output
-from coordinator.host import logs
-from coordinator.mic.outbox import backlogs
-from coordinator.mic.request import context
-from coordinator.mic.rollout import submit
-from coordinator.mic.servers import join, replacement
-from coordinator.mic.state import bootstrap, membership
-from coordinator.propagation import site_reader
+from coordinator.keys.outbox import backlogs
+from coordinator.releases.rollout import submit
+from coordinator.request import context
 from coordinator.runtime.cluster import decision, exchange, member_list
+from coordinator.servers import join, replacement
+from coordinator.state import bootstrap, membership
 from tiercast import errors
 from tiercast.api import base, servers
 from tiercast.common import wording
+from tiercast_core import role
+from tiercast_core.document import document_pair, redundancy, topology
+from tiercast_core.formats import yaml_output
+from tiercast_core.host import logs
+from tiercast_core.propagation import site_reader
 
 POLL_S = 0.25
 RETRY_S = 5.0

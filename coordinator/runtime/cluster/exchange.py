@@ -24,10 +24,10 @@ from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import hkdf
 
 from coordinator.runtime.cluster import decision, member_list
-from coordinator.support import connection_errors, dns_names
-from coordinator.trust import connection_limit
 from tiercast import errors
 from tiercast.common import limits, redaction
+from tiercast_core.support import connection_errors, dns_names
+from tiercast_core.trust import connection_limit
 
 TIMEOUT_S = 5.0  # the active coordinator commits a join token before it responds
 CONNECTIONS = 32

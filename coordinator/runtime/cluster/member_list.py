@@ -9,11 +9,11 @@ import pathlib
 
 import msgspec
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.host import disk
+from tiercast_core.support import dns_names
 
 FILE = "run/members.json"
 SECRET_MIN_BYTES = 32  # a recorded exchange lets an eavesdropper test guesses

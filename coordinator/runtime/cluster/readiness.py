@@ -4,16 +4,16 @@ import ssl
 
 import anyio
 
-from coordinator import role
-from coordinator.config import admin_access
-from coordinator.mic.state import keys
-from coordinator.propagation import site_reader
 from coordinator.runtime.cluster import member_list
+from coordinator.state import keys
 from coordinator.store import port
 from coordinator.store.backends.raft import catching_up
-from coordinator.support import dns_names
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import role
+from tiercast_core.document import admin_access
+from tiercast_core.propagation import site_reader
+from tiercast_core.support import dns_names
 
 TIMEOUT_S = 3.0
 

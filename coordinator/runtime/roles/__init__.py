@@ -1,1 +1,1 @@
-"""The core roles `mic`, `dc` and `ws`, and the services that they share with `runtime.relay`."""
+"""The core roles `mic`, `dc` and `ws`, and the services that they share with `coordinator.ic`."""

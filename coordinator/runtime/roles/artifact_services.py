@@ -10,24 +10,24 @@ from collections.abc import Callable, Mapping
 import anyio
 import anyio.to_thread
 
-from coordinator import names, role
-from coordinator.artifacts import admission, store, worker
-from coordinator.config import bandwidth, expansion, topology
-from coordinator.hop import site_lines
-from coordinator.hop.artifacts import download, replication, service
-from coordinator.host import logs
-from coordinator.mic.artifacts import catalogue, site_access, urgency
-from coordinator.mic.backup import export
-from coordinator.mic.request import context as request_context
-from coordinator.propagation import mirror, site_reader
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import objects
+from coordinator.releases.artifacts import catalogue, site_access, urgency
+from coordinator.releases.backup import export
+from coordinator.request import context as request_context
 from coordinator.runtime import artifact_services, server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
-from coordinator.support import pacing
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names, role
+from tiercast_core.artifacts import admission, store, worker
+from tiercast_core.document import bandwidth, expansion, topology
+from tiercast_core.hop import site_lines
+from tiercast_core.hop.artifacts import download, replication, service
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror, site_reader
+from tiercast_core.propagation.parent import authorization
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.support import pacing
 
 SYNC_S = 5.0
 REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again

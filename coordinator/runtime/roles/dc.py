@@ -17,16 +17,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import role
-from coordinator.config import core_params
-from coordinator.hop import mic_client
-from coordinator.host import disk, logs
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
 from tiercast import errors
 from tiercast.api import people
 from tiercast.common import limits, redaction, settings
+from tiercast_core import role
+from tiercast_core.document import core_params
+from tiercast_core.hop import mic_client
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import messages
 
 FILE = "roster.json"
 """The name of the roster file in the role's state directory."""

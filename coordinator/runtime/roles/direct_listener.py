@@ -5,19 +5,19 @@ import itertools
 import ssl
 from collections.abc import Callable
 
-from coordinator import names, role
 from coordinator.api.direct import leader, server, standby
-from coordinator.config import core_params, expansion, model, public_addresses, topology
-from coordinator.host import machine_addresses
+from coordinator.keys import limit_usage, streams
 from coordinator.mic import service
-from coordinator.mic.kv import limit_usage, streams
-from coordinator.mic.state import verification
-from coordinator.propagation import site_reader
 from coordinator.runtime.roles import etcd_listener
+from coordinator.state import verification
 from coordinator.store import port as store_port
-from coordinator.trust import authority, certificates, tls
 from tiercast.api import kv, measurements
 from tiercast.common import endpoints, limits
+from tiercast_core import names, role
+from tiercast_core.document import core_params, expansion, model, public_addresses, topology
+from tiercast_core.host import machine_addresses
+from tiercast_core.propagation import site_reader
+from tiercast_core.trust import authority, certificates, tls
 
 _Endpoints = tuple[kv.Endpoint, ...]
 

@@ -15,18 +15,18 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import role
-from coordinator.config import core_params, topology
-from coordinator.host import logs, machine_addresses
+from coordinator.keys import limit_usage
 from coordinator.mic import service
-from coordinator.mic.kv import limit_usage
-from coordinator.propagation import site_reader
 from coordinator.runtime import server_state
 from coordinator.runtime.roles import etcd_relay, own_certificate
 from coordinator.store import port as store_port
-from coordinator.trust import authority, certificates
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import role
+from tiercast_core.document import core_params, topology
+from tiercast_core.host import logs, machine_addresses
+from tiercast_core.propagation import site_reader
+from tiercast_core.trust import authority, certificates
 
 if TYPE_CHECKING:
     from coordinator.api.etcd import listener, member_port

@@ -19,18 +19,18 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import core_params, expansion
-from coordinator.hop import resolver
-from coordinator.host import descriptors, logs
-from coordinator.mic.state import keys, leadership, state, takeover
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import objects
+from coordinator.state import keys, leadership, state, takeover
 from coordinator.store import port
-from coordinator.support import connection_errors, tcp
-from coordinator.trust import signing
 from tiercast import errors
 from tiercast.common import endpoints, limits, redaction
+from tiercast_core import names, role
+from tiercast_core.document import core_params, expansion
+from tiercast_core.hop import resolver
+from tiercast_core.host import descriptors, logs
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.support import connection_errors, tcp
+from tiercast_core.trust import signing
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0

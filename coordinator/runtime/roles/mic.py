@@ -18,24 +18,15 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import names, role
+from coordinator.accounts import login
 from coordinator.api.direct import server as direct_server
-from coordinator.config import core_params, topology
-from coordinator.hop import driver, enrollment, former_addresses, serve, site_lines, streams
-from coordinator.hop.artifacts import installs
-from coordinator.host import disk, logs, machine_addresses, role_types, ticks
+from coordinator.keys import publishing
+from coordinator.keys.outbox import service as outbox_service
 from coordinator.mic import passing_on, service, standby, startup
-from coordinator.mic.artifacts import catalogue
-from coordinator.mic.backup import export
-from coordinator.mic.kv import publishing
-from coordinator.mic.members import prepare
-from coordinator.mic.outbox import service as outbox_service
-from coordinator.mic.people import login
-from coordinator.mic.request import context as request_context
-from coordinator.mic.request import permissions
-from coordinator.mic.servers import rotate_keys
-from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
-from coordinator.propagation.protocol import join_messages
+from coordinator.releases.artifacts import catalogue
+from coordinator.releases.backup import export
+from coordinator.request import context as request_context
+from coordinator.request import permissions
 from coordinator.runtime import (
     authority_keys,
     credentials,
@@ -62,14 +53,23 @@ from coordinator.runtime.store import (
     shared_level,
     snapshots,
 )
+from coordinator.servers import rotate_keys
+from coordinator.servers.members import prepare
+from coordinator.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.store import port
 from coordinator.store.backends.raft import disk_space
 from coordinator.store.backends.raft import store as raft_store
-from coordinator.support import connection_errors
-from coordinator.trust import authority
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits, settings
+from tiercast_core import names, role
+from tiercast_core.document import core_params, topology
+from tiercast_core.hop import driver, enrollment, former_addresses, serve, site_lines, streams
+from tiercast_core.hop.artifacts import installs
+from tiercast_core.host import disk, logs, machine_addresses, role_types, ticks
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.support import connection_errors
+from tiercast_core.trust import authority
 
 POLL_INTERVAL_S = 0.5  # interval at which a standby checks for free leadership
 MOVES_READ_TIMEOUT_S = 0.3  # for an answer of a majority that may not exist yet

@@ -8,13 +8,13 @@ parent. In that case, the addresses are read from the store.
 
 import msgspec
 
-from coordinator.config import core_params, topology
-from coordinator.mic.state import bootstrap, keys, state
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import objects
+from coordinator.state import bootstrap, keys, state
 from coordinator.store import port
-from coordinator.trust import signing
 from tiercast import errors
+from tiercast_core.document import core_params, topology
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import signing
 
 
 class MicAddresses:

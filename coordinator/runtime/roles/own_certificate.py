@@ -15,9 +15,9 @@ import ssl
 import msgspec
 from cryptography import x509
 
-from coordinator.config import core_params
-from coordinator.trust import certificates, tls
 from tiercast.common import redaction
+from tiercast_core.document import core_params
+from tiercast_core.trust import certificates, tls
 
 EXPIRY_WARNING_S = 14 * 86400.0  # ACME clients renew a certificate 30 days before its end
 _UNUSABLE = (OSError, ValueError, x509.ExtensionNotFound)  # an SSLError is an OSError

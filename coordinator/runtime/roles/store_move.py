@@ -1,7 +1,7 @@
 """Implements one coordinator's part in moving the store to other members. The coordinator seals (permanently
 closes) the old Raft group, serves copies of the store, and starts the new group.
 
-`coordinator.mic.members` prepares a move, and a configuration revision makes the move final. From then on, every
+`coordinator.servers.members` prepares a move, and a configuration revision makes the move final. From then on, every
 coordinator of the old group runs this code, whether it is the leader or a standby, and also after a crash.
 
 Invariants:
@@ -19,18 +19,18 @@ from collections.abc import AsyncIterator
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, names, role
-from coordinator.host import logs
 from coordinator.mic import passing_on
-from coordinator.mic.state import keys, moves, state
-from coordinator.propagation import mirror
 from coordinator.runtime import server_state
 from coordinator.runtime.store import copies, engine, next_group
+from coordinator.state import keys, moves, state
 from coordinator.store import membership, port
 from coordinator.store.backends.raft import store as raft
-from coordinator.trust import signing
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import effects, names, role
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror
+from tiercast_core.trust import signing
 
 TIDY_S = 5.0
 ALL_S = 3.0  # for the last new members, once a majority of them has everything

@@ -14,20 +14,20 @@ import ssl
 import anyio
 from aiohttp import web
 
-from coordinator import names, role
 from coordinator.api.http import answer_cache, forwarding, redirection, server
-from coordinator.config import admin_access, core_params
-from coordinator.hop import former_addresses, mic_client
-from coordinator.host import logs, metrics, ticks
-from coordinator.propagation import operations, site_reader
-from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
 from coordinator.runtime.roles import own_certificate, ws_certificate
-from coordinator.support import connection_errors, metric_catalogue
-from coordinator.trust import tls
 from tiercast import errors
 from tiercast.common import endpoints, settings
+from tiercast_core import names, role
+from tiercast_core.document import admin_access, core_params
+from tiercast_core.hop import former_addresses, mic_client
+from tiercast_core.host import logs, metrics, ticks
+from tiercast_core.propagation import operations, site_reader
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.support import connection_errors, metric_catalogue
+from tiercast_core.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect
 LONG_POLL_CHECK_S = 10.0

@@ -18,16 +18,16 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, role
-from coordinator.config import expansion, model
-from coordinator.hop import mic_client, parent_requests
-from coordinator.host import disk, logs, machine_addresses
-from coordinator.mic.servers import ws_certificate
-from coordinator.propagation import operations, site_reader
 from coordinator.runtime import server_state
-from coordinator.trust import authority, certificates
+from coordinator.servers import ws_certificate
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects, role
+from tiercast_core.document import expansion, model
+from tiercast_core.hop import mic_client, parent_requests
+from tiercast_core.host import disk, logs, machine_addresses
+from tiercast_core.propagation import operations, site_reader
+from tiercast_core.trust import authority, certificates
 
 KEY_FILE, CERTIFICATE_FILE = "https.key", "https.pem"
 

@@ -13,22 +13,22 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import expansion, model, topology
-from coordinator.hop import ledger, restore_guard
-from coordinator.host import disk, lock
-from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import bootstrap, chunks, holds, keys, records
-from coordinator.mic.state import membership as state_membership
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.protocol import objects
+from coordinator.releases.rollout.rules import recovered_limits
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, handover, member_setup, recovery
+from coordinator.state import bootstrap, chunks, holds, keys, records
+from coordinator.state import membership as state_membership
 from coordinator.store import commands, membership, mvcc, revision_jump
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.trust import authority, certificates, sealing, signing
 from tiercast import errors
+from tiercast_core import effects, names
+from tiercast_core.document import expansion, model, topology
+from tiercast_core.hop import ledger, restore_guard
+from tiercast_core.host import disk, lock
+from tiercast_core.propagation import mirror, signed_revision
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, certificates, sealing, signing
 
 ROLLOUT_BYTES = 3
 OLD_STORE = "store.before-"

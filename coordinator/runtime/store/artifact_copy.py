@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import anyio
 
-from coordinator.artifacts import messages, store
-from coordinator.hop.artifacts import artifact_cache, download, replication
 from coordinator.runtime import server_state
 from tiercast.common import clock, settings
+from tiercast_core.artifacts import messages, store
+from tiercast_core.hop.artifacts import artifact_cache, download, replication
 
 POLL_INTERVAL_S = 0.1
 

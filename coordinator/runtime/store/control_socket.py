@@ -21,16 +21,16 @@ import anyio.abc
 import msgspec
 from anyio.streams import buffered
 
-from coordinator import names
-from coordinator.hop import link
-from coordinator.host import logs, unix_socket
-from coordinator.mic.servers import rotate_keys
 from coordinator.runtime import local_rollback
+from coordinator.servers import rotate_keys
 from coordinator.store import port
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.api import base, measurements, sparse
 from tiercast.common import redaction
+from tiercast_core import names
+from tiercast_core.hop import link
+from tiercast_core.host import logs, unix_socket
+from tiercast_core.support import connection_errors
 
 NAME = "store"
 LINE_BYTES = 4096  # a file path and a few short fields

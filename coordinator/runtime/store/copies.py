@@ -20,17 +20,17 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import effects, names
-from coordinator.hop import credentials, probe, streams
-from coordinator.host import logs
-from coordinator.mic.state import keys, moves
-from coordinator.propagation import mirror
+from coordinator.state import keys, moves
 from coordinator.store import port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import copying
-from coordinator.trust import peers, signing
 from tiercast import errors
 from tiercast.common import limits, redaction
+from tiercast_core import effects, names
+from tiercast_core.hop import credentials, probe, streams
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror
+from tiercast_core.trust import peers, signing
 
 BEAT_S: Final = 1.0
 REPORT_MAX_AGE_S: Final = 5.0  # a store copy's progress report is ignored after this long

@@ -14,14 +14,14 @@ from typing import Final
 
 import anyio
 
-from coordinator import names
-from coordinator.host import logs
-from coordinator.mic.state import keys, records
 from coordinator.runtime import authority_keys, server_state
 from coordinator.runtime.store import member_setup
+from coordinator.state import keys, records
 from coordinator.store import membership, mvcc
 from tiercast import errors
 from tiercast.common import clock, redaction, settings
+from tiercast_core import names
+from tiercast_core.host import logs
 
 LONGEST_S: Final = 60.0  # if the move is stuck, `store recover` needs the directory
 TURN_S: Final = member_setup.WAIT_S * 2 / 3  # the coordinator gives up after `WAIT_S`

@@ -12,17 +12,17 @@ from typing import Final, Protocol, runtime_checkable
 import anyio
 import msgspec
 
-from coordinator import effects
-from coordinator.host import disk, lock, logs, private_key, secret_input
-from coordinator.mic.state import bootstrap, lease_records
 from coordinator.runtime import server_state
 from coordinator.runtime.store import member_setup
+from coordinator.state import bootstrap, lease_records
 from coordinator.store import port
 from coordinator.store.backends.etcd import access
-from coordinator.support import format_number
 from tiercast import errors
 from tiercast.common import redaction, settings
 from tiercast.connection import pem
+from tiercast_core import effects
+from tiercast_core.host import disk, lock, logs, private_key, secret_input
+from tiercast_core.support import format_number
 
 FILE: Final = "store.json"
 _FORMAT: Final = 1

@@ -10,16 +10,16 @@ from typing import TypeVar
 
 import anyio
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.mic.state import consistency_check, key_history, keys, lease_records
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, engine, handover, inspect
+from coordinator.state import consistency_check, key_history, keys, lease_records
 from coordinator.store import commands, membership, mvcc, port
 from coordinator.store.backends.etcd import access, administration, copies
 from coordinator.store.backends.etcd import store as etcd
 from tiercast import errors
 from tiercast.common import clock, limits, settings
+from tiercast_core import names
+from tiercast_core.host import disk
 
 R = TypeVar("R")
 

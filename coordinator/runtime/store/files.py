@@ -11,12 +11,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import names
-from coordinator.host import backup_archive
 from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.host import backup_archive
 
 
 class MemberImage(msgspec.Struct, frozen=True):

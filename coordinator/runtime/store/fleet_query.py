@@ -14,14 +14,14 @@ from collections.abc import Mapping, Sequence
 import anyio
 import msgspec
 
-from coordinator import effects, names
-from coordinator.hop import driver
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
 from tiercast.common import durations, limits, wording
+from tiercast_core import effects, names
+from tiercast_core.hop import driver
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
 
 ANSWER_S = 15.0  # connection, handshake and a large document over a slow line
 AT_ONCE = 64

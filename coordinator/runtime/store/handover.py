@@ -19,21 +19,21 @@ from collections.abc import Iterator
 import anyio
 import msgspec
 
-from coordinator import effects, names
-from coordinator.host import disk
-from coordinator.mic.state import keys
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import objects
 from coordinator.runtime import authority_keys, credentials, server_state
 from coordinator.runtime.store import engine, files, member_setup
+from coordinator.state import keys
 from coordinator.store import membership, port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
-from coordinator.support import format_number
-from coordinator.trust import authority, signing
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core import effects, names
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.support import format_number
+from tiercast_core.trust import authority, signing
 
 QUORUM_S = 30.0
 POLL_INTERVAL_S = 1.0  # interval at which a joined member checks whether a revision places mic on its server

@@ -13,15 +13,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.host import disk, safe_files
-from coordinator.mic.state import chunks, consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
+from coordinator.state import chunks, consistency_check, high_water_mark
 from coordinator.store import port, revision_jump
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
-from coordinator.trust import authority
 from tiercast import errors
 from tiercast.common import clock, settings, wording
+from tiercast_core import names
+from tiercast_core.host import disk, safe_files
+from tiercast_core.trust import authority
 
 MEMBER_BYTES = 8
 _Loaded = snapshot.LoadedSnapshot  # inside `StoreCommands`, a method hides the module's name

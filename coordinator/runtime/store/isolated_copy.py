@@ -15,20 +15,20 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import expansion, initial_document, model
-from coordinator.domains import accounts
-from coordinator.host import backup_archive, disk
-from coordinator.mic.problems import notifying, tracking
-from coordinator.mic.servers import ws_certificate
-from coordinator.mic.state import alert_destinations, bootstrap, job_table, join_tokens, keys
-from coordinator.propagation.protocol import objects
+from coordinator.auth import accounts
 from coordinator.runtime.store import adoption, handover, recovery
+from coordinator.servers import ws_certificate
+from coordinator.state import alert_destinations, bootstrap, job_table, join_tokens, keys
+from coordinator.status.problems import notifying, tracking
 from coordinator.store import commands, mvcc
-from coordinator.trust import authority, signing, tokens
 from tiercast import errors
 from tiercast.common import endpoints, limits, settings, wording
 from tiercast.connection import contexts
+from tiercast_core import effects, names
+from tiercast_core.document import expansion, initial_document, model
+from tiercast_core.host import backup_archive, disk
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, signing, tokens
 
 SERVER = names.ServerName("copy")
 CONTEXTS_FILE = "contexts.yaml"

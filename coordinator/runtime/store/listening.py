@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator import effects, names
-from coordinator.config import topology
-from coordinator.hop import driver
-from coordinator.propagation import roll_call
 from coordinator.runtime import server_state
 from tiercast.common import durations, wording
+from tiercast_core import effects, names
+from tiercast_core.document import topology
+from tiercast_core.hop import driver
+from tiercast_core.propagation import roll_call
 
 POLL_S = 0.2
 SETTLE_S = 3.0  # after the last site has connected; a relay reports its servers within a second

@@ -8,17 +8,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.config import topology
-from coordinator.hop import streams
-from coordinator.mic.request import context
-from coordinator.mic.state import keys
+from coordinator.request import context
 from coordinator.runtime import server_state
 from coordinator.runtime.store import copies, engine, handover, next_group
+from coordinator.state import keys
 from coordinator.store.backends.raft.disk import journal
-from coordinator.trust import authority, peers, sealing
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core import effects
+from tiercast_core.document import topology
+from tiercast_core.hop import streams
+from tiercast_core.trust import authority, peers, sealing
 
 Details = copies.LateJoin | copies.EtcdStoreNotice
 

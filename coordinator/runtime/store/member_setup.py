@@ -15,17 +15,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, names
-from coordinator.hop import resolver
-from coordinator.mic.state import bootstrap
 from coordinator.runtime import server_state
+from coordinator.state import bootstrap
 from coordinator.store import membership
 from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft import transport
 from coordinator.store.backends.raft.disk import files, journal
-from coordinator.trust import signing, tls
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.hop import resolver
+from tiercast_core.trust import signing, tls
 
 WAIT_S = 15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
 POLL_INTERVAL_S = 0.05

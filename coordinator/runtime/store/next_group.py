@@ -18,7 +18,6 @@ from typing import Final
 
 import anyio
 
-from coordinator import effects, names
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, files, handover, member_setup
 from coordinator.store import membership, mvcc, port, watch
@@ -26,6 +25,7 @@ from coordinator.store.backends.raft import catching_up, copying, log
 from coordinator.store.backends.raft.disk import journal, recovery
 from tiercast import errors
 from tiercast.common import clock, settings
+from tiercast_core import effects, names
 
 ORDER: Final = "store.order"
 """The file in the server's directory that holds the coordinator's instruction to copy the store to this server."""

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from coordinator import effects
-from coordinator.host import logs
+from tiercast_core import effects
+from tiercast_core.host import logs
 
 REPEAT_S: Final = 10.0
 START_S: Final = 30.0  # the members of a cluster that is starting wait for each other

@@ -21,17 +21,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.hop import probe, streams
-from coordinator.host import event_loop, logs, machine_addresses
-from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime.store import artifact_copy, copies, early_member, handover, member_details, next_group
+from coordinator.state import keys, moves
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
-from coordinator.support import dns_names
-from coordinator.trust import authority, sealing
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
+from tiercast_core.hop import probe, streams
+from tiercast_core.host import event_loop, logs, machine_addresses
+from tiercast_core.support import dns_names
+from tiercast_core.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
 PROBLEM_FILE: Final = "store.said"

@@ -20,23 +20,23 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
-from coordinator import names
-from coordinator.config import addresses as document_addresses
-from coordinator.config import expansion, model, networks, topology
-from coordinator.hop import ledger, restore_guard
-from coordinator.host import disk, safe_files
-from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import bootstrap, chunks, keys, membership, records
-from coordinator.propagation import mirror, roll_call
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import by_application, effective, events, messages, objects, restarts
+from coordinator.releases.rollout.rules import recovered_limits
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, listening
+from coordinator.state import bootstrap, chunks, keys, membership, records
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import log
-from coordinator.trust import signing
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import addresses as document_addresses
+from tiercast_core.document import expansion, model, networks, topology
+from tiercast_core.hop import ledger, restore_guard
+from tiercast_core.host import disk, safe_files
+from tiercast_core.propagation import mirror, roll_call
+from tiercast_core.propagation.parent import authorization
+from tiercast_core.propagation.protocol import by_application, effective, events, messages, objects, restarts
+from tiercast_core.trust import signing
 
 STORE = "the store"
 

@@ -6,14 +6,14 @@ Invariant: the summary says that the revision restarts nothing only if every ser
 import collections
 from collections.abc import Iterator
 
-from coordinator import names
-from coordinator.config import expansion, grants, model, networks, topology
-from coordinator.mic.rollout.rules import recovered_limits
-from coordinator.mic.state import keys, rollout_store
-from coordinator.propagation.protocol import objects
+from coordinator.releases.rollout.rules import recovered_limits
 from coordinator.runtime.store import recovery
+from coordinator.state import keys, rollout_store
 from coordinator.store import commands
 from tiercast.common import wording
+from tiercast_core import names
+from tiercast_core.document import expansion, grants, model, networks, topology
+from tiercast_core.propagation.protocol import objects
 
 _RUN, _RECEIVED = ("site runs", "sites run"), ("site has received", "sites have received")
 

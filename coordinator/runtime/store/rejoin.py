@@ -17,13 +17,13 @@ from collections.abc import Iterator
 
 import anyio
 
-from coordinator import names
 from coordinator.runtime import server_state
 from coordinator.runtime.store import control_socket, copies, files, handover, member_details, member_setup
 from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 from tiercast import errors
+from tiercast_core import names
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:

@@ -13,13 +13,13 @@ from typing import Final
 
 import anyio
 
-from coordinator import names
-from coordinator.host import logs
-from coordinator.mic.config import known_versions, plan
-from coordinator.mic.request import context
+from coordinator.releases.revisions import known_versions, plan
+from coordinator.request import context
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import names
+from tiercast_core.host import logs
 
 POLL_INTERVAL_S: Final = 60.0
 """The interval between checks of whether all coordinator servers are online and upgraded."""

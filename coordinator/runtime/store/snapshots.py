@@ -15,9 +15,9 @@ from typing import Protocol
 import anyio
 import anyio.to_thread
 
-from coordinator.host import logs
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core.host import logs
 
 DIRECTORY = "snapshots"
 EVERY_S = 3600.0

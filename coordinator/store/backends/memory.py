@@ -8,9 +8,9 @@ Invariant: the in-memory store responds exactly as the Raft backend does.
 
 from typing import Self
 
-from coordinator import effects
 from coordinator.store import commands, leases, mvcc, port, watch
 from coordinator.store.backends import replica
+from tiercast_core import effects
 
 
 class MemoryStore:

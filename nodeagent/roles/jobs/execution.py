@@ -11,9 +11,6 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from coordinator import effects, role
-from coordinator.config import job_parameters
-from coordinator.host import logs
 from nodeagent.roles import process, process_params
 from nodeagent.roles.jobs import following
 from nodeagent.roles.jobs import params as job_params
@@ -22,6 +19,9 @@ from nodeagent.supervision import machine, orphans, output
 from tiercast import errors
 from tiercast.api import job_messages
 from tiercast.common import redaction, settings, units
+from tiercast_core import effects, role
+from tiercast_core.document import job_parameters
+from tiercast_core.host import logs
 
 _LOG = logs.Log("job")
 _replace = msgspec.structs.replace

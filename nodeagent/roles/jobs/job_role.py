@@ -14,15 +14,15 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import model, rollout_settings
-from coordinator.host import logs, procfs
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import file_check, process_tree, program, sandbox, startup
 from nodeagent.supervision import job_folder, server_time
 from tiercast.api import job_messages
 from tiercast.common import redaction, units
+from tiercast_core import names, role
+from tiercast_core.document import model, rollout_settings
+from tiercast_core.host import logs, procfs
 
 CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
 _LOG = logs.Log("job")

@@ -4,11 +4,11 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import job_parameters
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import schedule as schedules
 from tiercast.common import units
+from tiercast_core import role
+from tiercast_core.document import job_parameters
 
 SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0

@@ -22,15 +22,15 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import effects, role
-from coordinator.config import standby
-from coordinator.host import logs, procfs, safe_files, ticks
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, data_watch, mode_tracker, program, watching
 from nodeagent.roles.programs.mode_tracker import ACTIVE, STOPPED, InstanceMode
 from nodeagent.supervision import active_state, file_watch, instance_data, lease_timer, machine, renewals
 from nodeagent.supervision.active_state import Mode
 from tiercast.common import limits, redaction, units
+from tiercast_core import effects, role
+from tiercast_core.document import standby
+from tiercast_core.host import logs, procfs, safe_files, ticks
 
 POLL_INTERVAL_S = 0.2
 SETTLED_POLL_FACTOR = 10

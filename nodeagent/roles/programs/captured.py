@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import effects
-from coordinator.host import ticks
-from coordinator.support import masking
 from nodeagent.supervision import machine, orphans
+from tiercast_core import effects
+from tiercast_core.host import ticks
+from tiercast_core.support import masking
 
 KEPT_BYTES = 2000
 READ_BYTES = 65536  # also kept until the end, so that secrets are masked before the output is cut

@@ -13,9 +13,9 @@ import pathlib
 
 import msgspec
 
-from coordinator.host import procfs
 from nodeagent.supervision import active_state, instance_data
 from tiercast.common import atomic_file
+from tiercast_core.host import procfs
 
 EVERY_S = 2.0
 FILES_PER_S = 100

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import effects, role
-from coordinator.host import safe_files
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import interpreters
 from nodeagent.supervision import accounts, child_setup
+from tiercast_core import effects, role
+from tiercast_core.host import safe_files
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 

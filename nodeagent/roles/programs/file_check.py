@@ -2,10 +2,10 @@
 
 import anyio
 
-from coordinator import role
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, program, sandbox
 from tiercast.common import redaction
+from tiercast_core import role
 
 CHECK_TIMEOUT_S = 30.0
 REHEARSED_S = 10.0  # the preparation of a revision waits for it

@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator.host import safe_files
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
+from tiercast_core.host import safe_files
 
 _MARK_BYTES = 128
 _HASHED_IF_SET = (

@@ -6,8 +6,8 @@ import os
 import pathlib
 import stat
 
-from coordinator import role
-from coordinator.host import safe_files
+from tiercast_core import role
+from tiercast_core.host import safe_files
 
 LINE_BYTES = 256  # as execve(2) reads
 

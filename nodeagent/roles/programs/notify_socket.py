@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 
 import anyio
 
-from coordinator import effects
+from tiercast_core import effects
 
 MESSAGE_BYTES = 4096
 BATCH = 1024  # more than the kernel queues (net.unix.max_dgram_qlen), yet a flood cannot block the event loop

@@ -14,12 +14,12 @@ import socket
 
 import anyio
 
-from coordinator import role
-from coordinator.host import logs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 from nodeagent.supervision import spec
 from tiercast.common import units
+from tiercast_core import role
+from tiercast_core.host import logs
 
 PAUSE_S = 0.25
 SHARE_OF_TIMEOUT = 0.9

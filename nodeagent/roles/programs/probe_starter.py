@@ -16,10 +16,10 @@ from collections.abc import Sequence
 import anyio
 import msgspec
 
-from coordinator import effects
-from coordinator.host import procfs, ticks
 from nodeagent.roles.programs import captured
 from nodeagent.supervision import child_setup, machine, orphans
+from tiercast_core import effects
+from tiercast_core.host import procfs, ticks
 
 AFTER_RUNS = 3.0
 """How many runs in a row must succeed before a starter is created. The number doubles whenever a starter is lost."""

@@ -9,10 +9,10 @@ import anyio
 import anyio.abc
 import anyio.streams.buffered
 
-from coordinator.config import expansion
 from nodeagent.roles import durations, ports, probe_params
 from nodeagent.roles.programs import captured, program
 from tiercast.common import redaction
+from tiercast_core.document import expansion
 
 LINE_BYTES = 64 * 1024
 SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows

@@ -10,11 +10,11 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, role
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import probe_starter
 from nodeagent.supervision import orphans, output, reaping
 from tiercast.common import limits
+from tiercast_core import effects, role
 
 CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way first
 CHILDREN_NOTE = (

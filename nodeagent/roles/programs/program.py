@@ -14,15 +14,15 @@ from collections.abc import Mapping
 import anyio
 import msgspec
 
-from coordinator import effects, role
-from coordinator.artifacts import store
-from coordinator.config import artifact_references, secret_references
-from coordinator.host import safe_files
-from coordinator.support import masking, syscalls
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
 from nodeagent.supervision import accounts, control_group, default_user, limit_note, orphans, port_holders
 from tiercast.common import settings
+from tiercast_core import effects, role
+from tiercast_core.artifacts import store
+from tiercast_core.document import artifact_references, secret_references
+from tiercast_core.host import safe_files
+from tiercast_core.support import masking, syscalls
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 

@@ -19,8 +19,8 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator.host import safe_files
 from nodeagent.supervision import file_records
+from tiercast_core.host import safe_files
 
 _FRESH = ".new~"
 

@@ -14,9 +14,9 @@ import enum
 
 import msgspec
 
-from coordinator import effects, role
 from nodeagent.roles import durations, process_params
 from tiercast.common import limits
+from tiercast_core import effects, role
 
 STARTING = role.Report(role.Health.PROGRESSING, "starting")
 HEALTHY = role.Report(role.Health.HEALTHY)

@@ -8,9 +8,9 @@ import os
 import pathlib
 import resource
 
-from coordinator import effects, role
 from nodeagent.roles import process_params
 from nodeagent.supervision import child_setup, control_group
+from tiercast_core import effects, role
 
 NICE_CEILING = 20  # RLIMIT_NICE permits nice values down to 20 minus the limit: getrlimit(2)
 

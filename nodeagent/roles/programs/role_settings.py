@@ -22,10 +22,6 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import role
-from coordinator.host import settings_fallback, settings_turns, settings_variables
-from coordinator.propagation import role_states
-from coordinator.support import masking
 from nodeagent.roles import durations
 from nodeagent.roles.programs import program, readiness, settings_feed
 from nodeagent.supervision import output, saved_settings
@@ -33,6 +29,10 @@ from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
 from tiercast.settings import cache_file
+from tiercast_core import role
+from tiercast_core.propagation import role_states
+from tiercast_core.settings import settings_fallback, settings_turns, settings_variables
+from tiercast_core.support import masking
 
 FIRST_READ_S = 20.0  # for an agent that is starting, or for a folder that the same revision has published
 ASK_AGAIN_S = 2.0  # while a restart is postponed, as for a release

@@ -2,12 +2,12 @@
 file next to the log.
 """
 
-from coordinator import effects
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import last_error
 from nodeagent.supervision import exits, output
 from tiercast.api import program_messages
 from tiercast.common import redaction
+from tiercast_core import effects
 
 OUTPUT_LINES = 5
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable
 
 import anyio.to_thread
 
-from coordinator import effects, role
-from coordinator.config import model
 from nodeagent.roles import process_params
 from nodeagent.supervision import child_setup, machine_errors, orphans
 from tiercast.common import redaction, settings
+from tiercast_core import effects, role
+from tiercast_core.document import model
 
 
 def forbids_new_privileges(params: process_params.ProcessParams) -> bool:

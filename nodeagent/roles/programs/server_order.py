@@ -10,11 +10,11 @@ import pathlib
 
 import anyio
 
-from coordinator import role
-from coordinator.config import long_stops
 from nodeagent.roles.programs import program
 from nodeagent.supervision import ready_marks
 from tiercast.common import limits, wording
+from tiercast_core import role
+from tiercast_core.document import long_stops
 
 PAUSE_S = 0.2
 

@@ -11,13 +11,13 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
-from coordinator import role
-from coordinator.propagation.keys import messages
 from tiercast import errors
 from tiercast.api import kv, readers
 from tiercast.common import key_names
 from tiercast.connection import local_socket
 from tiercast.connection.portable import agent
+from tiercast_core import role
+from tiercast_core.propagation.keys import messages
 
 RETRY_S = 1.0
 TURN_S = 10.0  # the agent asks its peers twice, and waits for up to 3 s each time

@@ -6,10 +6,10 @@ import pathlib
 
 import anyio
 
-from coordinator import effects, role
 from nodeagent.roles.programs import file_check, program
 from nodeagent.supervision import machine, machine_errors, output
 from tiercast.common import redaction
+from tiercast_core import effects, role
 
 TAIL_BYTES = 200
 

@@ -12,10 +12,10 @@ from collections.abc import Callable
 import anyio
 import anyio.lowlevel
 
-from coordinator.host import ticks
 from nodeagent.roles import durations
 from nodeagent.roles.programs import captured, notify_socket, probes, program, readiness
 from tiercast.common import backoff
+from tiercast_core.host import ticks
 
 PROBE_FIRST_S = 0.05
 PROBE_SLOWEST_S = 1.0

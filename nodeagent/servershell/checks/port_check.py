@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 import anyio.to_thread
 
-from coordinator.host import procfs
-from coordinator.propagation.protocol import port_messages
 from nodeagent.servershell.checks import prepare_check
 from nodeagent.supervision import port_holders
+from tiercast_core.host import procfs
+from tiercast_core.propagation.protocol import port_messages
 
 
 async def check(query: port_messages.PortCheck) -> port_messages.PortCheckResult:

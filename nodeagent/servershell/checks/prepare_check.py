@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import expansion
-from coordinator.propagation import site_reader
-from coordinator.propagation.child import prepared_body
-from coordinator.support import dns_names
 from nodeagent.supervision import orphans, port_holders, role_errors
 from tiercast.common import redaction
+from tiercast_core import names, role
+from tiercast_core.document import expansion
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.child import prepared_body
+from tiercast_core.support import dns_names
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message

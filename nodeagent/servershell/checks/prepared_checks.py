@@ -4,10 +4,10 @@ application neither delays nor replaces the checks of another.
 
 import anyio.to_thread
 
-from coordinator.config import applications, expansion
-from coordinator.propagation import site_reader
-from coordinator.propagation.child import prepared_body
 from nodeagent.servershell.checks import prepare_check, rehearsal
+from tiercast_core.document import applications, expansion
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.child import prepared_body
 
 
 class PreparedChecks:

@@ -8,14 +8,14 @@ import functools
 import anyio
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import expansion, secret_references
-from coordinator.host import logs
-from coordinator.propagation import site_reader
-from coordinator.propagation.child import prepared_body
 from nodeagent.servershell.checks import prepare_check
 from nodeagent.supervision import role_errors, secret_cache
 from tiercast.common import clock, settings
+from tiercast_core import effects, names, role
+from tiercast_core.document import expansion, secret_references
+from tiercast_core.host import logs
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.child import prepared_body
 
 AT_ONCE = 4
 SECRETS_POLL_S = 0.05

@@ -2,10 +2,10 @@
 
 import anyio.to_thread
 
-from coordinator.config import topology
-from coordinator.config.changes import diff
-from coordinator.host import logs
 from nodeagent.servershell.checks import prepare_check, rehearsal
+from tiercast_core.document import topology
+from tiercast_core.document.changes import diff
+from tiercast_core.host import logs
 
 _LOG = logs.Log("servershell")
 

@@ -5,13 +5,13 @@
 import pathlib
 from collections.abc import Awaitable, Callable
 
-from coordinator import effects, names
-from coordinator.hop import bundle_forwarder, driver
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import core
 from nodeagent.servershell.requests import job_requests
 from tiercast.api import job_messages
+from tiercast_core import effects, names
+from tiercast_core.hop import bundle_forwarder, driver
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.protocol import messages
 
 NAME = "server.agent"  # no role can have this name
 

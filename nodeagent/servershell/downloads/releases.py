@@ -14,21 +14,21 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator import role as role_contract
-from coordinator.artifacts import messages, retention, store
-from coordinator.config import applications, artifact_references
-from coordinator.config.artifact_references import ByRole, Reference
-from coordinator.hop import driver
-from coordinator.hop.artifacts import artifact_cache, download
-from coordinator.host import disk, logs
-from coordinator.propagation import needs
-from coordinator.propagation.child import prepared_body
-from coordinator.propagation.protocol import messages as protocol_messages
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import server_needs
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core import names
+from tiercast_core import role as role_contract
+from tiercast_core.artifacts import messages, retention, store
+from tiercast_core.document import applications, artifact_references
+from tiercast_core.document.artifact_references import ByRole, Reference
+from tiercast_core.hop import driver
+from tiercast_core.hop.artifacts import artifact_cache, download
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation import needs
+from tiercast_core.propagation.child import prepared_body
+from tiercast_core.propagation.protocol import messages as protocol_messages
 
 BUSY_S, IDLE_S = 2.0, 15.0  # every change of the progress is an ack that crosses the site's line
 TIDY_S = 120.0  # between two searches for unused artifacts while nothing changes

@@ -13,8 +13,8 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator.config import secret_references
 from tiercast.common import backoff
+from tiercast_core.document import secret_references
 
 GRACE_S = 3.0  # a worker records its last good parameters only after it has received the next revision
 RETRY_MIN_S, RETRY_MAX_S = 0.2, 10.0

@@ -8,17 +8,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.config import secret_references
-from coordinator.hop import credentials, driver
-from coordinator.host import logs
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import secret_transfer
 from nodeagent.servershell import core, events
 from nodeagent.servershell.downloads import secret_needs, server_needs
 from nodeagent.supervision import memory_directory, orphans, secret_cache
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core.document import secret_references
+from tiercast_core.hop import credentials, driver
+from tiercast_core.host import logs
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import secret_transfer
 
 VERIFY_S = 60.0  # how soon a copy that was damaged or deleted on this server is fetched again
 BODY_POLL_S = 0.5  # the body of a prepared revision arrives after its target, without a notification

@@ -8,11 +8,11 @@ from collections.abc import Callable, Container, Mapping
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications
-from coordinator.propagation import needs
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell import core
+from tiercast_core import names
+from tiercast_core.document import applications
+from tiercast_core.propagation import needs
+from tiercast_core.propagation.protocol import objects
 
 DOCUMENT_S = 600.0  # for the document of a revision to cross a slow line
 

@@ -13,16 +13,16 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.hop import credentials, driver, ledger
-from coordinator.host import logs
-from coordinator.propagation import operations, revision_package, site_reader
-from coordinator.propagation.protocol import join_messages, objects
-from coordinator.trust import secret_transfer
 from nodeagent.servershell import core, events
 from nodeagent.servershell.restarts import joining, peer_replicas, running
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import names
+from tiercast_core.hop import credentials, driver, ledger
+from tiercast_core.host import logs
+from tiercast_core.propagation import operations, revision_package, site_reader
+from tiercast_core.propagation.protocol import join_messages, objects
+from tiercast_core.trust import secret_transfer
 
 PATIENCE_S = 30.0  # the other servers may be booting too
 RETRY_S = 2.0

@@ -8,9 +8,9 @@ import contextlib
 import hashlib
 import pathlib
 
-from coordinator.host import logs, procfs
-from coordinator.propagation.keys import reader_table
 from tiercast.common import redaction
+from tiercast_core.host import logs, procfs
+from tiercast_core.propagation.keys import reader_table
 
 _LOG = logs.Log("keys")
 

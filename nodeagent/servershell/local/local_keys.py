@@ -11,15 +11,15 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.config import expansion, published_keys, references, topology
-from coordinator.hop import driver
-from coordinator.hop.keys import follower, replica
-from coordinator.propagation.keys import hash_tree, messages, snapshot
 from nodeagent.servershell import core
 from nodeagent.supervision import default_user
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import key_names, limits, settings, wording
+from tiercast_core.document import expansion, published_keys, references, topology
+from tiercast_core.hop import driver
+from tiercast_core.hop.keys import follower, replica
+from tiercast_core.propagation.keys import hash_tree, messages, snapshot
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
 INLINE_KEYS = 1000  # a larger response is built in a thread

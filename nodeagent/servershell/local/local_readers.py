@@ -16,16 +16,16 @@ from typing import NamedTuple, Protocol
 import anyio
 import msgspec
 
-from coordinator import names, role
-from coordinator.config import expansion, published_keys
-from coordinator.hop.keys import replica
-from coordinator.host import procfs
-from coordinator.propagation.keys import program_hosts, reader_table
-from coordinator.propagation.protocol import messages, objects
 from nodeagent.servershell.local import known_readers, local_keys, role_evidence
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import key_names, limits
+from tiercast_core import names, role
+from tiercast_core.document import expansion, published_keys
+from tiercast_core.hop.keys import replica
+from tiercast_core.host import procfs
+from tiercast_core.propagation.keys import program_hosts, reader_table
+from tiercast_core.propagation.protocol import messages, objects
 
 COLLECTING_S = readers.REPORT_S + readers.ATTEMPT_S  # after a restart, until every program has reported again
 RECONNECT_S = 3.0  # for the clients of an agent that kept no record, which report as soon as the socket returns

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, topology
-from coordinator.propagation import mirror, site_reader
-from coordinator.propagation.keys import messages
-from coordinator.propagation.protocol import objects
 from tiercast.api import service_messages
+from tiercast_core import names
+from tiercast_core.document import expansion, topology
+from tiercast_core.propagation import mirror, site_reader
+from tiercast_core.propagation.keys import messages
+from tiercast_core.propagation.protocol import objects
 
 
 class LocalRole(msgspec.Struct, frozen=True):

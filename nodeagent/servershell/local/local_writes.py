@@ -10,15 +10,15 @@ from typing import Literal
 import anyio
 import msgspec
 
-from coordinator.config import published_keys, topology, upward_keys
-from coordinator.hop import credentials, driver
-from coordinator.propagation.keys import hash_tree
 from nodeagent.servershell import core
 from nodeagent.servershell.local import local_keys, send_bursts
 from nodeagent.servershell.outbox import log, spool, uplink
 from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import limits, settings, units, wording
+from tiercast_core.document import published_keys, topology, upward_keys
+from tiercast_core.hop import credentials, driver
+from tiercast_core.propagation.keys import hash_tree
 
 Kind = Literal["put", "delete", "send"]
 ID_CHARACTERS = 200

@@ -4,11 +4,11 @@ import pathlib
 import re
 from typing import NamedTuple
 
-from coordinator.config import expansion
-from coordinator.host import program_problems
-from coordinator.propagation.keys import program_hosts
 from nodeagent.supervision import exits
 from tiercast.api import program_messages
+from tiercast_core.document import expansion
+from tiercast_core.propagation.keys import program_hosts
+from tiercast_core.settings import program_problems
 
 PROBLEMS = 16  # of one role; a program has one for each model that rejects its folder
 _REJECTION = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")

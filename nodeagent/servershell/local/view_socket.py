@@ -26,14 +26,14 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator.config import published_keys
-from coordinator.host import logs, unix_socket
-from coordinator.support import metric_catalogue
 from nodeagent.servershell.local import local_keys, local_readers, local_view, local_writes
 from nodeagent.servershell.outbox import log
 from tiercast import errors
 from tiercast.api import kv, measurements, readers, service_messages
 from tiercast.common import limits, redaction
+from tiercast_core.document import published_keys
+from tiercast_core.host import logs, unix_socket
+from tiercast_core.support import metric_catalogue
 
 _LOG = logs.Log("window")
 CROWDED_RATIO, RELIEVED_RATIO = 0.9, 0.8  # they differ, so that short connections cause no stream of acks

@@ -5,10 +5,10 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import names
-from coordinator.config import expansion, published_keys, references, topology
 from nodeagent.servershell import core
 from nodeagent.supervision import saved_settings
+from tiercast_core import names
+from tiercast_core.document import expansion, published_keys, references, topology
 
 RETRY_S = 60.0
 _Kept = tuple[frozenset[str], tuple[str, ...]]

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 import anyio
 import anyio.to_thread
 
-from coordinator.host import logs, ticks
 from tiercast.api import machine_facts
 from tiercast.common import limits, settings
+from tiercast_core.host import logs, ticks
 
 CHECK_S = 5.0
 FULL_BYTES = 64 * 1024

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator import role
-from coordinator.support import connection_errors
 from tiercast.common import limits
+from tiercast_core import role
+from tiercast_core.support import connection_errors
 
 
 class ListenerWarning:

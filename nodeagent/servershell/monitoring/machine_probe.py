@@ -13,10 +13,10 @@ import threading
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from coordinator import effects, names
-from coordinator.host import process_tree, procfs
 from nodeagent.supervision import orphans
 from tiercast.api import machine_facts
+from tiercast_core import effects, names
+from tiercast_core.host import process_tree, procfs
 
 _PROBLEMS = (OSError, ValueError, IndexError)
 _LOCAL_WITHOUT_DEVICE = frozenset({"zfs"})

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import role
-from coordinator.host import error_count, procfs
-from coordinator.propagation.protocol import messages, server_status
-from coordinator.support import metric_catalogue
 from nodeagent.servershell.monitoring import status
 from tiercast.api import measurements, program_messages
 from tiercast.common import settings
+from tiercast_core import role
+from tiercast_core.host import error_count, procfs
+from tiercast_core.propagation.protocol import messages, server_status
+from tiercast_core.support import metric_catalogue
 
 _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"

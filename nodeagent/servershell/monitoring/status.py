@@ -2,11 +2,11 @@
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation import role_states
-from coordinator.propagation.protocol import server_status
 from nodeagent.servershell.workers import node, node_refresh
 from nodeagent.supervision import machine
+from tiercast_core import names
+from tiercast_core.propagation import role_states
+from tiercast_core.propagation.protocol import server_status
 
 
 class CertificateInfo(msgspec.Struct, frozen=True):

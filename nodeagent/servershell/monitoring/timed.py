@@ -4,9 +4,9 @@ The module is pure.
 
 from collections.abc import Iterator
 
-from coordinator import names
-from coordinator.propagation import stopwatch
-from coordinator.propagation.protocol import events, messages
+from tiercast_core import names
+from tiercast_core.propagation import stopwatch
+from tiercast_core.propagation.protocol import events, messages
 
 
 class TimedAgent(stopwatch.TimedMachine):

@@ -18,7 +18,6 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator.host import logs, safe_files
 from nodeagent.servershell.workers import node_folder
 from nodeagent.supervision import (
     active_state,
@@ -26,6 +25,7 @@ from nodeagent.supervision import (
     shared_data,
 )
 from tiercast.common import atomic_file, redaction
+from tiercast_core.host import logs, safe_files
 
 OWN, FILES = node_folder.OWN, node_folder.FILES
 _RESERVED = frozenset({*OWN, FILES, active_state.FOLDER})

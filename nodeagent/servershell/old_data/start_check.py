@@ -11,14 +11,14 @@ from collections.abc import Callable, Collection
 import anyio
 import msgspec
 
-from coordinator import names
-from coordinator.config import changed_behaviour, expansion, topology
-from coordinator.host import logs
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import core, events
 from nodeagent.servershell.workers import node, node_refresh
 from nodeagent.supervision import unreviewed_roles
 from tiercast.common import atomic_file, limits, redaction, wording
+from tiercast_core import names
+from tiercast_core.document import changed_behaviour, expansion, topology
+from tiercast_core.host import logs
+from tiercast_core.propagation.protocol import messages
 
 POLL_S = 0.25
 MODE_FILE = "compatibility"

@@ -23,12 +23,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import effects
-from coordinator.host import disk, logs
-from coordinator.propagation.outbox import messages, records, sending
 from nodeagent.servershell.outbox import files, sent_ids
 from tiercast.api import backlog
 from tiercast.common import limits
+from tiercast_core import effects
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation.outbox import messages, records, sending
 
 FILE_BYTES, FILE_ENTRIES = 1024 * 1024, 2000
 TEMPLATE, DELIVERED, DAMAGED = "prefix", "delivered", ".damaged"

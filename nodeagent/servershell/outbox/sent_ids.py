@@ -12,9 +12,9 @@ import zlib
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from coordinator.host import disk
-from coordinator.propagation.outbox import messages
 from nodeagent.servershell.outbox import files
+from tiercast_core.host import disk
+from tiercast_core.propagation.outbox import messages
 
 _ID_BYTES, _CHECKSUM_BYTES = 16, 4
 _FIELDS = struct.Struct(f">{_ID_BYTES}s8s8sQ")  # the digests of the ID and the value, and the entry's position

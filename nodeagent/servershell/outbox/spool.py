@@ -11,14 +11,14 @@ from typing import NamedTuple, TypeVar
 import anyio
 import msgspec
 
-from coordinator import effects
-from coordinator.config import upward_keys
-from coordinator.host import disk, logs
-from coordinator.propagation.outbox import messages, sending
-from coordinator.support import disk_thread
 from nodeagent.servershell.outbox import log
 from tiercast import errors
 from tiercast.common import limits, redaction, units
+from tiercast_core import effects
+from tiercast_core.document import upward_keys
+from tiercast_core.host import disk, logs
+from tiercast_core.propagation.outbox import messages, sending
+from tiercast_core.support import disk_thread
 
 REPORTS = "reports"
 FREE_BYTES = 4 * log.FILE_BYTES  # below this, delivered entries give way; a failed write would begin a new run

@@ -10,18 +10,18 @@ from collections.abc import Callable
 import anyio
 import msgspec
 
-from coordinator.config import upward_keys
-from coordinator.hop import driver, streams
-from coordinator.hop.outbox import pipe
-from coordinator.host import logs
-from coordinator.propagation import mirror
-from coordinator.propagation.child import parent_search, subscriber
-from coordinator.propagation.outbox import messages, sending
-from coordinator.trust import authority, signing, statements
 from nodeagent.servershell.outbox import spool
 from tiercast import errors
 from tiercast.api import backlog
 from tiercast.common import backoff, limits, redaction
+from tiercast_core.document import upward_keys
+from tiercast_core.hop import driver, streams
+from tiercast_core.hop.outbox import pipe
+from tiercast_core.host import logs
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import parent_search, subscriber
+from tiercast_core.propagation.outbox import messages, sending
+from tiercast_core.trust import authority, signing, statements
 
 LINGER_S = 10.0  # further entries within this time need no new TLS handshake
 GATHER_S = 0.2  # after a batch that has emptied the outboxes; every batch costs two signatures and a commit

@@ -20,12 +20,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.propagation.protocol import exec_orders
 from nodeagent.servershell.requests import exec_stream
 from nodeagent.supervision import accounts, fork_protocol, machine, orphans
 from tiercast.api import exec_messages
 from tiercast.common import durations, limits, redaction, wording
+from tiercast_core import effects
+from tiercast_core.propagation.protocol import exec_orders
 
 DISCARD_PAUSE_S = 0.01  # a command that prints without end must not keep the agent busy
 STOP_S = 3.0  # between the stop signal and SIGKILL

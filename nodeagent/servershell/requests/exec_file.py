@@ -14,10 +14,10 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator.host import safe_files
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import redaction, wording
+from tiercast_core.host import safe_files
 
 DIGEST_BYTES = 1024 * 1024
 

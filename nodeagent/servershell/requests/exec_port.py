@@ -15,11 +15,11 @@ from collections.abc import Iterable
 
 import anyio
 
-from coordinator.support import tcp
 from nodeagent.servershell.requests import exec_stream
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import limits, redaction
+from tiercast_core.support import tcp
 
 CONNECT_S = 2.0  # per address; on the same machine, only a full backlog or a firewall takes longer
 DELIVER_S = limits.EXEC_SILENT_S / 2  # the coordinator waits twice as long for a session to stop

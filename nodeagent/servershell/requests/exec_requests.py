@@ -19,12 +19,6 @@ import anyio
 import anyio.abc
 import anyio.to_thread
 
-from coordinator import effects, role
-from coordinator.config import exec_policy, model, topology
-from coordinator.host import logs, machine_addresses
-from coordinator.propagation import operations, site_reader
-from coordinator.propagation.protocol import exec_orders
-from coordinator.support import dns_names
 from nodeagent.servershell import core
 from nodeagent.servershell.requests import (
     exec_command,
@@ -38,6 +32,12 @@ from nodeagent.supervision import accounts, orphans
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import clock, limits, settings
+from tiercast_core import effects, role
+from tiercast_core.document import exec_policy, model, topology
+from tiercast_core.host import logs, machine_addresses
+from tiercast_core.propagation import operations, site_reader
+from tiercast_core.propagation.protocol import exec_orders
+from tiercast_core.support import dns_names
 
 FORBIDDING_FILE = "no-exec"
 """The file in the server's directory by which the server's owner forbids sessions."""

@@ -7,14 +7,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator import effects, names, role
-from coordinator.config import active_references, expansion
-from coordinator.host import role_types
 from nodeagent.servershell.checks import rehearsal
 from nodeagent.servershell.local import view_socket
 from nodeagent.supervision import active_state, role_errors
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import effects, names, role
+from tiercast_core.document import active_references, expansion
+from tiercast_core.host import role_types
 
 
 class RunningRole(NamedTuple):

@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import anyio
 
-from coordinator.propagation.protocol import exec_orders
 from tiercast.api import exec_messages
+from tiercast_core.propagation.protocol import exec_orders
 
 READ_BYTES = 64 * 1024
 BUFFER_BYTES = 256 * 1024  # several of the coordinator's largest pieces

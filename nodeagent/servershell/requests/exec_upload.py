@@ -21,13 +21,13 @@ from typing import BinaryIO
 import anyio
 import anyio.to_thread
 
-from coordinator.artifacts import store
-from coordinator.host import safe_files
-from coordinator.propagation.protocol import exec_orders
 from nodeagent.servershell.requests import exec_stream
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import redaction
+from tiercast_core.artifacts import store
+from tiercast_core.host import safe_files
+from tiercast_core.propagation.protocol import exec_orders
 
 KEPT_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of an upload
 OWN_FOLDER = "files"

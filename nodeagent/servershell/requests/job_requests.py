@@ -11,14 +11,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.config import expansion, job_parameters, references
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import orders
 from nodeagent.servershell import core
 from nodeagent.supervision import job_folder
 from tiercast import errors
 from tiercast.api import job_messages
+from tiercast_core import effects
+from tiercast_core.document import expansion, job_parameters, references
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import orders
 
 POLL_S = 0.05
 WAIT_S = 6.0  # below the time after which the coordinator gives up on a response

@@ -11,13 +11,13 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import references
-from coordinator.propagation import operations
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, limit_note, log_reader
 from tiercast.api import program_messages
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.document import references
+from tiercast_core.propagation import operations
 
 POLL_INTERVAL_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0

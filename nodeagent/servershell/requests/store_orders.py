@@ -19,14 +19,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
-from coordinator.config import core_params
-from coordinator.host import logs, ticks
-from coordinator.propagation.protocol import orders
 from nodeagent.servershell import core
 from nodeagent.supervision import machine
 from tiercast import errors
 from tiercast.common import redaction, settings
+from tiercast_core import effects
+from tiercast_core.document import core_params
+from tiercast_core.host import logs, ticks
+from tiercast_core.propagation.protocol import orders
 
 ORDER: Final = "store.order"
 PROBLEM_FILE: Final = "store.said"

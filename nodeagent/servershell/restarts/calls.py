@@ -15,9 +15,9 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, topology
-from coordinator.propagation.protocol import rotation_progress
+from tiercast_core import names
+from tiercast_core.document import expansion, topology
+from tiercast_core.propagation.protocol import rotation_progress
 
 
 class Position(msgspec.Struct, frozen=True):

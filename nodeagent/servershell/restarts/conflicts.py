@@ -7,8 +7,8 @@ only for each other switch together.
 
 from collections.abc import Collection, Iterable, Mapping
 
-from coordinator import names
-from coordinator.config import references, topology
+from tiercast_core import names
+from tiercast_core.document import references, topology
 
 Claims = Mapping[str, names.RoleName]
 """The role that holds each resource, by a description of the resource."""

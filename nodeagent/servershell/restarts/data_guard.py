@@ -7,14 +7,14 @@ the coordinator cannot be queried.
 
 from collections.abc import Callable, Iterable
 
-from coordinator import names
-from coordinator.config import applications, expansion, identities, standby
-from coordinator.config.changes import data_sets
-from coordinator.propagation import mirror
-from coordinator.propagation.failover import departures, naming, records
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell.restarts import site_documents
 from tiercast.common import wording
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, identities, standby
+from tiercast_core.document.changes import data_sets
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.failover import departures, naming, records
+from tiercast_core.propagation.protocol import objects
 
 CHECK_S = 0.5
 PATIENCE_S = 600.0

@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import maintenance_windows, rollout_settings
-from coordinator.propagation import restart_gate
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages, objects, rotation_progress
 from nodeagent.servershell.restarts import planning, postponement, rotation
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import maintenance_windows, rollout_settings
+from tiercast_core.propagation import restart_gate
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import messages, objects, rotation_progress
 
 READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit

@@ -13,11 +13,11 @@ The choice needs neither the coordinator nor a connection.
 
 from collections.abc import Callable, Container, Mapping, Sequence
 
-from coordinator import names
-from coordinator.config import expansion, secret_references
-from coordinator.propagation import needs
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell.restarts import owed_changes, rotation
+from tiercast_core import names
+from tiercast_core.document import expansion, secret_references
+from tiercast_core.propagation import needs
+from tiercast_core.propagation.protocol import objects
 
 Excerpts = Callable[[names.Digest], expansion.Expanded | None]
 

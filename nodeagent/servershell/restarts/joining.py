@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, replica_sets, topology
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import effective, objects, restarts
 from nodeagent.servershell.restarts import rotation
+from tiercast_core import names
+from tiercast_core.document import expansion, replica_sets, topology
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import effective, objects, restarts
 
 PEERS = 16  # so that a large site does not ask every pair of servers
 

@@ -4,11 +4,11 @@ server runs before it makes that switch. The module is pure.
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import objects, restarts
 from nodeagent.servershell.restarts import revert_timer, rotation, site_documents
+from tiercast_core import names
+from tiercast_core.document import applications
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import objects, restarts
 
 
 class RevisionSwitch(msgspec.Struct, frozen=True):

@@ -19,17 +19,17 @@ from typing import Literal, Protocol, TypeAlias, TypeVar
 import anyio
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications
-from coordinator.hop import driver, link, streams
-from coordinator.propagation import revision_package, role_states
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import by_application, messages, restarts
-from coordinator.support import dns_names
-from coordinator.trust import peers as peers_
 from nodeagent.servershell.restarts import rotation
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import applications
+from tiercast_core.hop import driver, link, streams
+from tiercast_core.propagation import revision_package, role_states
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import by_application, messages, restarts
+from tiercast_core.support import dns_names
+from tiercast_core.trust import peers as peers_
 
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
 PIECE_BYTES = streams.REPLICAS.message_bytes // 2

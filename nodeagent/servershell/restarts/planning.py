@@ -6,13 +6,13 @@ from collections.abc import Callable, Container, Iterable, Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, release_labels, replica_sets, standby, topology
-from coordinator.propagation import needs, restart_gate
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import objects, restarts
 from nodeagent.servershell.restarts import postponement
 from nodeagent.servershell.restarts import rotation as rotations
+from tiercast_core import names
+from tiercast_core.document import expansion, release_labels, replica_sets, standby, topology
+from tiercast_core.propagation import needs, restart_gate
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import objects, restarts
 
 AWAITED_SERVERS = 32  # of the latest turns before its own, so that a request stays small at a large site
 

@@ -7,10 +7,10 @@ agreed in one round, or have used up their time.
 import math
 from collections.abc import Container, Iterable
 
-from coordinator import names
-from coordinator.config import expansion, replica_sets
-from coordinator.propagation.protocol import restarts
 from tiercast.common import durations, limits
+from tiercast_core import names
+from tiercast_core.document import expansion, replica_sets
+from tiercast_core.propagation.protocol import restarts
 
 AGAIN_S = 2.0  # after a program has postponed the restart
 

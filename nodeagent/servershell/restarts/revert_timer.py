@@ -15,9 +15,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective, objects, restarts
+from tiercast_core import names
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import effective, objects, restarts
 
 _Deadline = effective.ConfirmationDeadline
 

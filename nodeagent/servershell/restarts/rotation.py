@@ -19,10 +19,10 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, replica_sets, shared_secrets, standby, topology
-from coordinator.propagation.protocol import restarts, rotation_progress
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import expansion, replica_sets, shared_secrets, standby, topology
+from tiercast_core.propagation.protocol import restarts, rotation_progress
 
 OPEN_POLL_S = 1.0
 CLOSED_POLL_S = 8.0  # the wait for a window may last for days

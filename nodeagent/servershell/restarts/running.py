@@ -21,18 +21,6 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications, expansion, model, release_labels, replica_sets, secret_references
-from coordinator.propagation import mirror, needs, revision_package
-from coordinator.propagation.child import object_verifier, prepared_body
-from coordinator.propagation.protocol import (
-    by_application,
-    effective,
-    messages,
-    objects,
-    restarts,
-    rotation_progress,
-)
 from nodeagent.servershell.restarts import (
     calls,
     data_guard,
@@ -46,6 +34,11 @@ from nodeagent.servershell.restarts import (
     site_documents,
 )
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, model, release_labels, replica_sets, secret_references
+from tiercast_core.propagation import mirror, needs, revision_package
+from tiercast_core.propagation.child import object_verifier, prepared_body
+from tiercast_core.propagation.protocol import by_application, effective, messages, objects, restarts, rotation_progress
 
 
 class _Conflict(msgspec.Struct, frozen=True):

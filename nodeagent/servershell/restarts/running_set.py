@@ -13,13 +13,13 @@ Each role's application is stored too, because the running revision may be older
 
 from collections.abc import Callable, Iterable
 
-from coordinator import names
-from coordinator.config import applications, expansion, topology
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier
-from coordinator.propagation.failover import departures, records
-from coordinator.propagation.protocol import by_application, effective, objects
 from nodeagent.servershell.restarts import calls, conflicts, running, site_documents
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, topology
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.failover import departures, records
+from tiercast_core.propagation.protocol import by_application, effective, objects
 
 
 class RevisionTrackers:

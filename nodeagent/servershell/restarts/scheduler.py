@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications
-from coordinator.propagation import operations
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import requests, restart_permits
-from coordinator.propagation.protocol import by_application, messages
 from nodeagent.servershell import events
 from nodeagent.servershell.restarts import running, running_set
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import applications
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import requests, restart_permits
+from tiercast_core.propagation.protocol import by_application, messages
 
 _IDS = 1 << 40  # for the requests of one scheduler
 _RETURN_ID = 1  # for giving a permit back; the ids of the questions begin at 3

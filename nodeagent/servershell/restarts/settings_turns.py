@@ -15,16 +15,16 @@ from typing import Final, NamedTuple, Protocol
 import anyio
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, replica_sets, topology
-from coordinator.hop import driver, streams
-from coordinator.propagation import mirror
-from coordinator.propagation.keys import reader_table, turns
-from coordinator.propagation.protocol import messages, objects
 from nodeagent.servershell.restarts import peer_replicas
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import key_names, wording
+from tiercast_core import names
+from tiercast_core.document import expansion, replica_sets, topology
+from tiercast_core.hop import driver, streams
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.keys import reader_table, turns
+from tiercast_core.propagation.protocol import messages, objects
 
 COLLECTING_S: Final = readers.REPORT_S + readers.ATTEMPT_S  # after a restart, until every role has reported again
 PEERS_PER_S: Final = 10  # that one waiting role contacts, because each request is a new TLS connection

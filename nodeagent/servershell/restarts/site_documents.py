@@ -14,11 +14,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import applications, expansion, model, topology
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell import placement
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, model, topology
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import objects
 
 _Role = expansion.PlacedRole
 Digests = Mapping[str, names.Digest]

@@ -22,18 +22,18 @@ import anyio.abc
 import anyio.lowlevel
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, planned_services
-from coordinator.hop import driver, parent_requests, streams
-from coordinator.propagation import mirror, operations
-from coordinator.propagation.parent import requests
-from coordinator.support import service_tracker
 from nodeagent.servershell import core
 from nodeagent.servershell.restarts import peer_replicas
 from nodeagent.servershell.services import own_services, service_stream, site_peers
 from tiercast import errors
 from tiercast.api import service_messages
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import expansion, planned_services
+from tiercast_core.hop import driver, parent_requests, streams
+from tiercast_core.propagation import mirror, operations
+from tiercast_core.propagation.parent import requests
+from tiercast_core.support import service_tracker
 
 HEARTBEAT_S = 1.0  # well below `service_tracker.RECENT_S`
 RETRY_S = 0.5

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import anyio.abc
 
-from coordinator.hop import driver, parent_requests, streams
 from nodeagent.servershell import core
 from tiercast.api import service_messages
+from tiercast_core.hop import driver, parent_requests, streams
 
 if TYPE_CHECKING:
     from nodeagent.servershell.services import directory

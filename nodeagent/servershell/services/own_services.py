@@ -8,11 +8,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import role
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
 from tiercast.api import service_messages
+from tiercast_core import role
+from tiercast_core.propagation.protocol import messages
 
 
 def with_current_states(

@@ -7,10 +7,10 @@ responds to both with an empty message, so that each end notices the other's sil
 
 import msgspec
 
-from coordinator.hop import streams
 from nodeagent.servershell.restarts import peer_replicas
 from tiercast import errors
 from tiercast.api import service_messages
+from tiercast_core.hop import streams
 
 REPORT_BYTES = 4 * 1024 * 1024  # more than 10,000 services of one server
 

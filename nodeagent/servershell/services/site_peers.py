@@ -4,9 +4,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, model, planned_services, topology
-from coordinator.support import service_tracker
+from tiercast_core import names
+from tiercast_core.document import expansion, model, planned_services, topology
+from tiercast_core.support import service_tracker
 
 
 class Peer(msgspec.Struct, frozen=True):

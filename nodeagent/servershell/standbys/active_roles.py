@@ -15,15 +15,15 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from coordinator import names
-from coordinator.config import expansion, standby
-from coordinator.host import logs, procfs, safe_files
-from coordinator.propagation.failover import voting
-from coordinator.propagation.protocol import activity
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import active_state, exits, instance_data, machine, renewals
 from nodeagent.supervision.active_state import Mode
 from tiercast.common import atomic_file, redaction, settings
+from tiercast_core import names
+from tiercast_core.document import expansion, standby
+from tiercast_core.host import logs, procfs, safe_files
+from tiercast_core.propagation.failover import voting
+from tiercast_core.propagation.protocol import activity
 
 BLOCKED_S = 5.0
 """An instance that cannot start gives way after this time, which lets it fall back to its last good settings first."""

@@ -19,19 +19,19 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import active_references, expansion, standby
-from coordinator.hop import driver, streams, voter_links
-from coordinator.host import logs, ticks
-from coordinator.propagation.failover import naming, protection, records, site
-from coordinator.propagation.parent import seniority
-from coordinator.propagation.protocol import activity, messages
 from nodeagent.servershell import core
 from nodeagent.servershell.standbys import active_roles, votes
 from nodeagent.supervision import active_state
 from tiercast import errors
 from tiercast.api import group_states
 from tiercast.common import redaction, settings
+from tiercast_core import names
+from tiercast_core.document import active_references, expansion, standby
+from tiercast_core.hop import driver, streams, voter_links
+from tiercast_core.host import logs, ticks
+from tiercast_core.propagation.failover import naming, protection, records, site
+from tiercast_core.propagation.parent import seniority
+from tiercast_core.propagation.protocol import activity, messages
 
 EVERY_S = 1.0
 CHANGING_S = 0.25

@@ -4,12 +4,12 @@ the servers.
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import standby
-from coordinator.propagation.failover import explanations, naming, succession, voting
-from coordinator.propagation.protocol import activity
 from nodeagent.servershell.standbys import votes
 from tiercast.common import wording
+from tiercast_core import names
+from tiercast_core.document import standby
+from tiercast_core.propagation.failover import explanations, naming, succession, voting
+from tiercast_core.propagation.protocol import activity
 
 
 class Request(msgspec.Struct, frozen=True):

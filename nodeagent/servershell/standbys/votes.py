@@ -17,10 +17,13 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import names
-from coordinator.config import expansion, standby
-from coordinator.host import logs
-from coordinator.propagation.failover import (
+from nodeagent.servershell.standbys import active_roles
+from nodeagent.supervision import active_state
+from tiercast.common import atomic_file, redaction, settings
+from tiercast_core import names
+from tiercast_core.document import expansion, standby
+from tiercast_core.host import logs
+from tiercast_core.propagation.failover import (
     comparison,
     copies,
     departures,
@@ -30,11 +33,8 @@ from coordinator.propagation.failover import (
     succession,
     voting,
 )
-from coordinator.propagation.protocol import activity
-from coordinator.support import disk_thread
-from nodeagent.servershell.standbys import active_roles
-from nodeagent.supervision import active_state
-from tiercast.common import atomic_file, redaction, settings
+from tiercast_core.propagation.protocol import activity
+from tiercast_core.support import disk_thread
 
 FILE = "votes"
 _LOG = logs.Log("servershell.failover")

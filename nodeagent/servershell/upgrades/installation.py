@@ -15,11 +15,11 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import program
-from coordinator.artifacts import release
 from nodeagent.installer import install, launcher
 from nodeagent.servershell.upgrades import upgrade
 from tiercast import errors
+from tiercast_core import program
+from tiercast_core.artifacts import release
 
 
 class Installation(Protocol):

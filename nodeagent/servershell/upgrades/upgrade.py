@@ -16,11 +16,11 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import features, names, program
-from coordinator.config import expansion, model, release_labels, topology
-from coordinator.propagation.protocol import messages, versions
 from nodeagent.servershell.workers import node, node_refresh
 from tiercast.common import limits
+from tiercast_core import features, names, program
+from tiercast_core.document import expansion, model, release_labels, topology
+from tiercast_core.propagation.protocol import messages, versions
 
 PROBATION_S = 180.0  # three restarts of a worker process, and two heartbeats of a metered site
 PROOF_S = 3.0  # for a server without a line, which nothing else delays

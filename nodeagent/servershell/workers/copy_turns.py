@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from coordinator import names
-from coordinator.config import replica_sets, topology
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell.workers import node
+from tiercast_core import names
+from tiercast_core.document import replica_sets, topology
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import messages
 
 _Key = tuple[str, str, str]
 """The application, the template and the name without its number."""

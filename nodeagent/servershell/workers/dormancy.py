@@ -9,8 +9,8 @@ the configuration of the roles changes or the new process reports a result.
 
 import msgspec
 
-from coordinator import names
-from coordinator.propagation.protocol import messages
+from tiercast_core import names
+from tiercast_core.propagation.protocol import messages
 
 
 def is_healthy(ack: messages.AckState | None) -> bool:

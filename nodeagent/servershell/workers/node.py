@@ -5,12 +5,12 @@ The wanted state and the running state are stored separately. An acknowledgement
 sent it exits.
 """
 
-from coordinator import names
-from coordinator.config import applications, long_stops, references, topology
-from coordinator.propagation.protocol import messages, versions
 from nodeagent.servershell.workers import dormancy, replacement
 from nodeagent.supervision import machine
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import applications, long_stops, references, topology
+from tiercast_core.propagation.protocol import messages, versions
 
 UNKNOWN = ("params", "unknown_type")
 """The error codes with which a worker process rejects a role type or parameters that it does not support."""

@@ -8,8 +8,6 @@ import contextlib
 import pathlib
 from collections.abc import Iterable
 
-from coordinator.config import references, topology
-from coordinator.host import error_count, safe_files
 from nodeagent.supervision import (
     active_state,
     control_group,
@@ -18,6 +16,8 @@ from nodeagent.supervision import (
     spec,
     state_links,
 )
+from tiercast_core.document import references, topology
+from tiercast_core.host import error_count, safe_files
 
 OWN = (
     spec.FILE,

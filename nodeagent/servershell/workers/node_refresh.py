@@ -8,11 +8,11 @@ ends. Processes that run a coordinator are restarted last.
 
 from collections.abc import Mapping
 
-from coordinator import names, program
-from coordinator.config import model
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import machine
+from tiercast_core import names, program
+from tiercast_core.document import model
+from tiercast_core.propagation.protocol import messages
 
 
 def is_outdated(item: node.Node) -> bool:

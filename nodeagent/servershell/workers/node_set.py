@@ -11,13 +11,13 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import applications, topology
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import dormancy, node, node_refresh, reconcile, replacement
 from nodeagent.supervision import machine, stop_order
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.document import applications, topology
+from tiercast_core.propagation.protocol import messages
 
 _UNKNOWN = names.NO_VERSION, ""
 Output = events.AssessChange | events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped

@@ -12,8 +12,8 @@ from collections.abc import Set as AbstractSet
 
 import msgspec
 
-from coordinator import names
 from nodeagent.supervision import machine
+from tiercast_core import names
 
 
 class Actions(msgspec.Struct, frozen=True):

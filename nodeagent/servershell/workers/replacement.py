@@ -9,10 +9,10 @@ in place or reject then reaches the process as usual.
 import enum
 from collections.abc import Container, Mapping
 
-from coordinator.config import artifact_references, long_stops, model, references, secret_references, topology
-from coordinator.propagation import needs
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
+from tiercast_core.document import artifact_references, long_stops, model, references, secret_references, topology
+from tiercast_core.propagation import needs
+from tiercast_core.propagation.protocol import messages
 
 _RESTARTING = "restarting"  # the code of a program that has crashed or has failed its probe
 

@@ -1,11 +1,11 @@
 """Cuts the excerpts of a document for the worker processes."""
 
-from coordinator import names
-from coordinator.config import core_params, document_keys, excerpts, expansion, model
-from coordinator.propagation.protocol import messages, objects
-from coordinator.propagation.transfer import encoding
 from nodeagent.servershell.restarts import site_documents
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import core_params, document_keys, excerpts, expansion, model
+from tiercast_core.propagation.protocol import messages, objects
+from tiercast_core.propagation.transfer import encoding
 
 
 class Excerpts:

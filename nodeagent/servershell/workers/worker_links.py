@@ -4,13 +4,13 @@ application, and records the acks of the processes. The module is pure.
 
 from collections.abc import Callable, Mapping
 
-from coordinator import names
-from coordinator.config import applications
-from coordinator.propagation import mirror
-from coordinator.propagation.child import object_verifier, subscriber
-from coordinator.propagation.parent import authorization, publisher
-from coordinator.propagation.protocol import events, messages, objects, versions
 from nodeagent.servershell.workers import copy_turns, node, node_set, worker_excerpts
+from tiercast_core import names
+from tiercast_core.document import applications
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import object_verifier, subscriber
+from tiercast_core.propagation.parent import authorization, publisher
+from tiercast_core.propagation.protocol import events, messages, objects, versions
 
 UNIX_PEER = "process "
 """The prefix of the peer name of a connection over a Unix socket. No server id has this form."""

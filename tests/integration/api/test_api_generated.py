@@ -21,13 +21,13 @@ import pytest
 from coordinator.api import openapi
 from coordinator.api.http import server
 from coordinator.api.responses import problems, statuses
-from coordinator.host import disk, metrics
 from coordinator.mic import service
-from coordinator.mic.backup import export
-from coordinator.propagation.protocol import messages
+from coordinator.releases.backup import export
 from tests.support import builders, mic_world, openapi_requests
 from tiercast.api import base, routes
 from tiercast.common import clock
+from tiercast_core.host import disk, metrics
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.integration
 

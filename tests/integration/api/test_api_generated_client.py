@@ -11,9 +11,9 @@ from aiohttp import test_utils
 
 from coordinator.api import openapi
 from coordinator.api.http import server
-from coordinator.host import metrics
 from tests.support import fake_mic
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 pytestmark = pytest.mark.integration
 

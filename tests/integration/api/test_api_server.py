@@ -13,12 +13,12 @@ import yarl
 
 from coordinator.api.http import connections, forwarding, server
 from coordinator.api.responses import problems
-from coordinator.host import metrics
 from coordinator.runtime.roles import ws
 from tests.support import conditions, fake_mic
 from tiercast import errors
 from tiercast.api import base, routes, views
 from tiercast.common import clock, limits
+from tiercast_core.host import metrics
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

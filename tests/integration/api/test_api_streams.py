@@ -10,21 +10,21 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
 from coordinator.api.http import answer_cache, event_stream, forwarding, server
-from coordinator.host import metrics
 from tests.support import conditions, fake_mic
 from tiercast import errors
-from tiercast.api import base as apitypes_base
+from tiercast.api import base as api_base
 from tiercast.api import routes, views
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.host import metrics
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
 CFG = routes.CFG
 EVENTS = f"{CFG}/events"
 WITHIN_S = 60.0
-Verb = apitypes_base.Verb
+Verb = api_base.Verb
 AWAY = errors.NoCoordinatorError("no coordinator (MIC) answers now")
 
 
@@ -70,11 +70,11 @@ class Mic:
         return sum(total.wait_s > 0 for _, total in self.requests)
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        call = msgspec.msgpack.decode(data, type=apitypes_base.Call)
+        call = msgspec.msgpack.decode(data, type=api_base.Call)
         if self.away:
             raise AWAY
         if call.token in self.revoked:
-            return "unauthenticated", msgspec.json.encode(apitypes_base.Problem("unauthenticated", "not known"))
+            return "unauthenticated", msgspec.json.encode(api_base.Problem("unauthenticated", "not known"))
         if verb != Verb.EVENTS:
             return "", msgspec.json.encode(fake_mic.GOOD[verb])
         request = msgspec.json.decode(call.body, type=views.Events)

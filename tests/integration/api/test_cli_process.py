@@ -20,16 +20,16 @@ import anyio.to_thread
 import pytest
 from aiohttp import web
 
-from coordinator import names
 from coordinator.api.http import connections
-from coordinator.cli import deferred
-from coordinator.trust import authority
 from tests.support import conditions, fake_mic, terminal
 from tests.support.cli_process import RUNNING, WITHIN_S, Screen, System, ended, system
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import clock
 from tiercast.connection import api_client, contexts, https
+from tiercast_cli import deferred
+from tiercast_core import names
+from tiercast_core.trust import authority
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -37,7 +37,7 @@ ROLLOUT = base.Verb.ROLLOUT
 NOT_NEEDED = (
     "aiohttp", "anyio", "asyncio", "cryptography", "ctypes", "difflib", "hashlib", "importlib.abc",
     "importlib.metadata", "json", "logging", "pydantic", "random", "tempfile", "traceback",
-    "typing_extensions", "yaml", "coordinator.cli.commands.keys.kv_copy", "coordinator.cli.commands.keys.kv_render",
+    "typing_extensions", "yaml", "tiercast_cli.keys.kv_copy", "tiercast_cli.keys.kv_render",
 )  # fmt: skip
 OWN_MODULES = 80
 """Each further module costs a command about half a percent of its time."""
@@ -61,7 +61,7 @@ def held_port() -> Iterator[int]:
     ],
 )
 async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, needed):
-    entry = "import sys; print('START', file=sys.stderr); from coordinator.cli.start import main; main()"
+    entry = "import sys; print('START', file=sys.stderr); from tiercast_cli.start import main; main()"
     async with system(tmp_path) as running:
         done = await anyio.run_process([sys.executable, "-vc", entry, *words.split()], env=running.environment)
     imported = set(re.findall(r"^import '(.+)' #", done.stderr.decode().partition("\nSTART\n")[2], re.MULTILINE))
@@ -75,7 +75,7 @@ def test_a_deferred_module_is_imported_on_first_use():
     program = """
 import sys
 sys.argv[0] = "tiercast"
-from coordinator.cli import deferred
+from tiercast_cli import deferred
 deferred.install()
 import difflib
 from tiercast.common import redaction
@@ -103,8 +103,8 @@ async def test_a_context_is_enough_to_ask_a_system(tmp_path: pathlib.Path) -> No
 
 REQUESTS_AROUND_A_FORK = """
 import os
-from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_requests
+from tiercast_cli.console import session
+from tiercast_cli.keys import kv_requests
 from tiercast.connection import https
 https.HttpsClient.__init__.__kwdefaults__["idle_s"] = 600
 console = session.here()

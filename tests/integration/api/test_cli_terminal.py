@@ -12,11 +12,11 @@ import msgspec
 import pytest
 
 from coordinator.api.http import server
-from coordinator.host import metrics
 from tests.support import cli_process, conditions, fake_mic, installation
 from tiercast import errors
 from tiercast.api import base, views
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 
@@ -26,7 +26,7 @@ OWN_TERMINAL = """\
 import fcntl, os, sys, termios
 os.setsid()
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
-from coordinator.cli.main import main
+from tiercast_cli.main import main
 main()
 """
 

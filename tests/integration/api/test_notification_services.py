@@ -16,14 +16,14 @@ import trustme
 from aiohttp import test_utils, web
 from aiosmtpd import smtp
 
-from coordinator.config import receivers
-from coordinator.mic.external import connections
-from coordinator.mic.problems import deferrals, mailing, notifying, outbox
-from coordinator.propagation.protocol import messages
+from coordinator.external import connections
+from coordinator.status.problems import deferrals, mailing, notifying, outbox
 from tests.support import conditions
 from tests.support.chain_notifications import crash, fail_over, notified_chain, recover, replace_receivers, watch
 from tests.support.chain_problems import back_up, listed, not_ready
 from tiercast.api import base, problems, secrets
+from tiercast_core.document import receivers
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.anyio
 MAIL = {"format": "email", "from": "tiercast@acme.example", "to": ["ops@acme.example"], "after": "0s"}

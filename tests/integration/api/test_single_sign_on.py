@@ -14,12 +14,12 @@ from anyio.streams import buffered
 from joserfc import jwk, jwt, util
 from playwright.async_api import expect
 
-from coordinator.domains import accounts, requesters
-from coordinator.mic.sso import id_tokens
-from coordinator.propagation.protocol import messages
+from coordinator.accounts.sso import id_tokens
+from coordinator.auth import accounts, requesters
 from tests.support import browser, granted_teams, identity_provider, people_world, two_teams
 from tiercast.api import base, people, secrets, sso
 from tiercast.common import limits
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = [
     pytest.mark.integration,

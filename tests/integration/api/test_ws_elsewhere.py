@@ -16,15 +16,15 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from coordinator import names, role
-from coordinator.config import core_params, model
-from coordinator.mic.servers import ws_certificate as servers_ws_certificate
-from coordinator.propagation import operations
 from coordinator.runtime.roles import mic, ws, ws_certificate
-from coordinator.trust import certificates, tls
+from coordinator.servers import ws_certificate as servers_ws_certificate
 from tests.support import builders, core_roles, mic_world
 from tiercast import errors
 from tiercast.api import base
+from tiercast_core import names, role
+from tiercast_core.document import core_params, model
+from tiercast_core.propagation import operations
+from tiercast_core.trust import certificates, tls
 
 pytestmark = pytest.mark.integration
 
@@ -152,7 +152,7 @@ def test_what_it_was_given_is_used_again_when_mic_is_away(tmp_path: pathlib.Path
 def test_without_mic_and_without_a_certificate_it_waits_and_says_for_what(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coordinator.hop.mic_client.LINK_WAIT_S", 0.05)
+    monkeypatch.setattr("tiercast_core.hop.mic_client.LINK_WAIT_S", 0.05)
 
     async def main() -> None:
         async with core_roles.first_server(tmp_path) as (c1, _):
@@ -280,8 +280,8 @@ def test_the_coordinator_certifies_only_the_addresses_of_the_document(
 
 
 def test_a_web_role_that_has_long_been_cut_off_does_not_delay_a_client_with_another_address(tmp_path, monkeypatch):
-    monkeypatch.setattr("coordinator.hop.mic_client.LINK_WAIT_S", 3600.0)
-    monkeypatch.setattr("coordinator.hop.mic_client.CUT_OFF_S", 0.0)
+    monkeypatch.setattr("tiercast_core.hop.mic_client.LINK_WAIT_S", 3600.0)
+    monkeypatch.setattr("tiercast_core.hop.mic_client.CUT_OFF_S", 0.0)
 
     async def main() -> None:
         async with core_roles.first_server(tmp_path) as (c1, token):

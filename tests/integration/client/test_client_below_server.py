@@ -11,7 +11,7 @@ import pytest
 
 from tests.tidy import tree
 
-COMMAND = "from coordinator.cli.start import main; main()"
+COMMAND = "from tiercast_cli.start import main; main()"
 
 
 def run(code, *words, python=(), **variables):
@@ -64,7 +64,7 @@ def test_the_package_lists_its_names_and_has_its_modules_as_attributes():
     "start",
     [
         ("-m", "nodeagent", "--help"),
-        ("-m", "coordinator.artifacts.worker"),
+        ("-m", "tiercast_core.artifacts.worker"),
         (str(pathlib.Path(sys.executable).with_name("tiercast")), "--version"),
     ],
 )
@@ -80,7 +80,7 @@ def test_a_worker_process_loads_the_client_only_for_a_role_type_of_the_user():
         import sys
         sys.argv[0] = "tiercast"
         import nodeagent.main.node
-        from coordinator.host import own_packages, role_types
+        from tiercast_core.host import own_packages, role_types
         for kind in role_types.load().values():
             own_packages.prepare_for(kind.load.__module__, kind.params.__module__)
         assert not {"tiercast.client", "tiercast.transport", "tiercast.connection.https"}.intersection(sys.modules)
@@ -127,7 +127,8 @@ def test_a_program_that_has_imported_the_local_client_can_import_the_server(loca
 
 
 def test_the_command_says_how_to_restore_the_files_of_an_uninstalled_client(tmp_path):
-    (tmp_path / "coordinator").symlink_to(tree.ROOT / "coordinator")
+    for package in ("tiercast_cli", "tiercast_core"):
+        (tmp_path / package).symlink_to(tree.ROOT / package)
     (tmp_path / "tiercast/__pycache__").mkdir(parents=True)
     done = run(COMMAND, "status", python=["-S"], PYTHONPATH=str(tmp_path))
     assert done.returncode == 1

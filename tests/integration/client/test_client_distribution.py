@@ -10,9 +10,9 @@ import zipfile
 import pytest
 from hatchling.builders import sdist, wheel
 
-from coordinator import program
 from distribution import client_wheel
 from tests.support import installation, small_client
+from tiercast_core import program
 
 CHECKOUT = small_client.CHECKOUT
 
@@ -123,7 +123,7 @@ def test_the_schema_of_a_dataclass_needs_only_the_client(small, tmp_path):
 def test_the_errors_and_results_of_the_full_package_have_the_same_classes(small, tmp_path):
     dump = """if True:
         import pickle, sys, tiercast
-        from coordinator import errors, names  # the released path
+        from coordinator import errors; from tiercast_core import names  # the released path
         values = errors.ConflictError("taken", hint="retry"), tiercast.InvalidDocumentError, names.Version(1, 2)
         sys.stdout.buffer.write(pickle.dumps(values))
     """

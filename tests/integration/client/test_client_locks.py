@@ -10,12 +10,12 @@ import threading
 import pytest
 
 import tiercast
-from coordinator import names
 from tests.support import conditions, direct_world, idle_time, manual
 from tiercast import aio, errors, leases, rollouts, transport
 from tiercast.api import base, kv
 from tiercast.connection import time_limits
 from tiercast.connection.portable import runtimes
+from tiercast_core import names
 
 pytestmark = pytest.mark.integration
 on_both_paths = pytest.mark.parametrize("path", ["direct", "https"])

@@ -17,11 +17,11 @@ import pydantic
 import pytest
 
 import tiercast
-from coordinator.cli import exits
-from coordinator.host import settings_variables
 from tests.support import conditions, direct_world, installation
 from tiercast import aio
 from tiercast.settings import live
+from tiercast_cli.console import exits
+from tiercast_core.settings import settings_variables
 
 pytestmark = pytest.mark.integration
 

@@ -12,7 +12,7 @@ import threading
 import pytest
 
 import tiercast
-from coordinator.mic.kv import previous_values
+from coordinator.keys import previous_values
 from tests.support import conditions, direct_world, etcd_cluster
 from tiercast import aio, direct, transport
 from tiercast.common import limits

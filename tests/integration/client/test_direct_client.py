@@ -21,15 +21,15 @@ import pytest
 import tiercast
 from coordinator.api.direct import session as direct_session
 from coordinator.api.http import connections
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands
-from coordinator.trust import tls
 from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, direct_loop, direct_requests, errors, watches
 from tiercast.api import frames, kv
 from tiercast.common import limits
 from tiercast.connection import failover
 from tiercast.connection.portable import runtimes
+from tiercast_core.trust import tls
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from coordinator.api.direct import leader
-from coordinator.mic.keyspace import transactions
-from coordinator.mic.state import keys
+from coordinator.keyspace import transactions
+from coordinator.state import keys
 from coordinator.store import commands
 from coordinator.store.backends.raft import client_calls, confirmations, core, leadership, messages
 from tests.support import conditions, direct_world

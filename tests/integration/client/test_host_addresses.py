@@ -7,11 +7,11 @@ import threading
 
 import pytest
 
-from coordinator.trust import authority, certificates, tls
 from tiercast import aio, errors
 from tiercast.common import clock, limits
 from tiercast.connection import api_client, connections, contexts, failover, https, known_addresses
 from tiercast.connection.portable import runtimes
+from tiercast_core.trust import authority, certificates, tls
 
 pytestmark = pytest.mark.integration
 NEVER_S = 600.0

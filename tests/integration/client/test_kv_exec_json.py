@@ -7,12 +7,12 @@ import subprocess
 
 import pytest
 
-from coordinator.cli import exits
-from coordinator.host import settings_variables
 from tests.support import conditions, direct_world, installation, terminal
 from tiercast.api import base, secrets
 from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, sources
+from tiercast_cli.console import exits
+from tiercast_core.settings import settings_variables
 
 pytestmark = pytest.mark.integration
 

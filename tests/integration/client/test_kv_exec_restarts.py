@@ -11,17 +11,17 @@ import termios
 
 import pytest
 
-from coordinator.cli import exits
 from tests.support import conditions, direct_world, terminal
 from tiercast.api import base, readers, secrets
+from tiercast_cli.console import exits
 
 pytestmark = pytest.mark.integration
 FOLDERS = (f"till{number}/" for number in itertools.count())
 COMMAND = """if True:
     import fcntl, os, sys, termios
-    from coordinator.cli import main
-    from coordinator.cli.commands.keys.settings import program_runs
-    from coordinator.host import settings_fallback
+    from tiercast_cli import main
+    from tiercast_cli.keys.settings import program_runs
+    from tiercast_core.settings import settings_fallback
     from tiercast.common import limits
     from tiercast.settings import reports
     if os.isatty(0):

@@ -8,17 +8,17 @@ import sys
 
 import pytest
 
-from coordinator.cli import exits
-from coordinator.mic.settings import readers as kv_readers
+from coordinator.settings import readers as kv_readers
 from tests.support import conditions, direct_world, terminal
 from tiercast.api import base, readers, secrets
+from tiercast_cli.console import exits
 
 pytestmark = pytest.mark.integration
 FOLDERS = (f"web{number}/" for number in itertools.count())
 COMMAND = """if True:
-    from coordinator.cli import main
-    from coordinator.cli.commands.keys.settings import program_runs
-    from coordinator.host import settings_fallback
+    from tiercast_cli import main
+    from tiercast_cli.keys.settings import program_runs
+    from tiercast_core.settings import settings_fallback
     from tiercast.common import limits
     from tiercast.settings import sources
     program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = 0.05
@@ -38,7 +38,7 @@ sleep 600 & wait"""
 def system(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch, direct_world.running(tmp_path_factory.mktemp("turns")) as running:
         for name, seconds in {"PROOF_S": 0.1, "ASK_S": 0.1, "REPORT_S": 0.3}.items():
-            patch.setattr(f"coordinator.propagation.keys.turns.{name}", seconds)
+            patch.setattr(f"tiercast_core.propagation.keys.turns.{name}", seconds)
         yield running
 
 

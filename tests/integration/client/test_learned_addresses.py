@@ -15,13 +15,13 @@ import pytest
 
 from coordinator.api import openapi
 from coordinator.api.http import redirection, server
-from coordinator.host import metrics
-from coordinator.trust import authority, certificates, tls
 from tests.support import conditions, fake_mic, terminal
 from tiercast import aio, direct, errors
 from tiercast.api import base
 from tiercast.common import clock
 from tiercast.connection import address_cache, api_client, contexts, failover, https, known_addresses, selection
+from tiercast_core.host import metrics
+from tiercast_core.trust import authority, certificates, tls
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 

@@ -13,15 +13,15 @@ import anyio.from_thread
 import pytest
 
 import tiercast
-from coordinator.hop.keys import replica
-from coordinator.host import program_problems
-from coordinator.propagation.keys import hash_tree, origin
 from nodeagent.servershell.local import local_keys, view_socket
 from tests.simulation.published_keys import SIGNER
 from tests.support import conditions, installation
 from tiercast import aio
 from tiercast.common import clock, limits
 from tiercast.settings import live, reports, sources
+from tiercast_core.hop.keys import replica
+from tiercast_core.propagation.keys import hash_tree, origin
+from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.integration
 

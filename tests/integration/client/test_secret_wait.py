@@ -8,10 +8,10 @@ import threading
 import pydantic
 import pytest
 
-from coordinator.cli import exits
 from tests.support import conditions, direct_world, installation
 from tiercast.api import base, secrets
 from tiercast.settings import sources
+from tiercast_cli.console import exits
 
 pytestmark = pytest.mark.integration
 

@@ -7,8 +7,8 @@ import threading
 import msgspec
 import pytest
 
-from coordinator.mic.settings import readers as coordinator_readers
-from coordinator.mic.state import token_table
+from coordinator.settings import readers as coordinator_readers
+from coordinator.state import token_table
 from tests.support import conditions, direct_world
 from tiercast import errors
 from tiercast.api import base, frames, readers

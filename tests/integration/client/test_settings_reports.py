@@ -17,15 +17,15 @@ import pydantic
 import pytest
 
 import tiercast
-from coordinator.cli import exits
-from coordinator.host import settings_variables
-from coordinator.mic.settings import readers as coordinator_readers
-from coordinator.trust import tokens
+from coordinator.settings import readers as coordinator_readers
 from tests.support import conditions, direct_world, installation
 from tiercast import aio, errors, transport
 from tiercast.api import base, people, readers, secrets
 from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, live, models, reports, sources
+from tiercast_cli.console import exits
+from tiercast_core.settings import settings_variables
+from tiercast_core.trust import tokens
 
 pytestmark = pytest.mark.integration
 FOLDERS = (f"shop{number}/" for number in itertools.count())
@@ -587,7 +587,7 @@ def test_a_withheld_secret_is_an_error_only_if_a_field_needs_it(system, client, 
     async def receivers(_ctx):
         return {f"{folder}password": ()}
 
-    monkeypatch.setattr("coordinator.mic.secrets.revisions.receivers_by_secret", receivers)
+    monkeypatch.setattr("coordinator.secrets.revisions.receivers_by_secret", receivers)
     put_secret(system, f"{folder}password", PASSWORD)
     put_secret(system, f"{folder}size", "7")
     with client.settings(folder, Pool, secrets=folder) as settings:

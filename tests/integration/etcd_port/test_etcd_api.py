@@ -12,17 +12,17 @@ import msgspec
 import pytest
 from aetcd.rpc import rpc_pb2
 
-from coordinator import names
 from coordinator.api.etcd import listener, refusals, spans
-from coordinator.domains import accounts
-from coordinator.mic.request import context
-from coordinator.mic.servers import revoke
-from coordinator.mic.state import keys
+from coordinator.auth import accounts
+from coordinator.request import context
+from coordinator.servers import revoke
+from coordinator.state import keys
 from coordinator.store import commands
-from coordinator.trust import tokens
 from tests.support import mic_world
 from tests.support.etcd_shop import TODAY, WAIT_S, Shop, identity, opened
 from tiercast.api import routes
+from tiercast_core import names
+from tiercast_core.trust import tokens
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 

@@ -15,16 +15,16 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from bench import ports
-from coordinator import names
 from coordinator.api.etcd import listener, service, watches
-from coordinator.domains import accounts
-from coordinator.mic.kv import limit_usage
-from coordinator.mic.problems import of_system
+from coordinator.auth import accounts
+from coordinator.keys import limit_usage
+from coordinator.status.problems import of_system
 from coordinator.store import commands, port
-from coordinator.trust import authority, certificates
 from tests.support import conditions, etcd_shop, etcd_sides, resource_metrics
 from tests.support.etcd_accounts import known, write_to_store
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.trust import authority, certificates
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 

@@ -11,11 +11,11 @@ import pytest
 
 from bench import ports
 from coordinator.api.etcd import listener
-from coordinator.trust import authority, certificates
 from tests.support import etcd_shop, manual
 from tests.support.etcd_accounts import as_program
 from tiercast.api import base
-from tiercast.api import people as apitypes_people
+from tiercast.api import people as api_people
+from tiercast_core.trust import authority, certificates
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 Verb = base.Verb
@@ -42,7 +42,7 @@ async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(tmp_pa
         other = f"admin:{shop.world.token.text}"
         code, out, _error = await shop.etcdctl("put", "other", "1", user=other)
         assert (code, out) == (0, "OK\n"), "a token beside it counts"
-        await shop.world.ask(shop.mic, Verb.TOKEN_REVOKE, apitypes_people.RevokeToken(issued.id))
+        await shop.world.ask(shop.mic, Verb.TOKEN_REVOKE, api_people.RevokeToken(issued.id))
         for user in ("", other):
             code, _out, error = await shop.etcdctl("get", "app/a", user=user)
             assert (code != 0, error.count("permission denied")) == (True, 2), "a warning and the error: one try"

@@ -11,7 +11,7 @@ import pytest
 from aetcd.rpc import rpc_pb2
 
 from coordinator.api.etcd import listener, lock_messages, locks, service
-from coordinator.mic.state import keys
+from coordinator.state import keys
 from coordinator.store import commands
 from tests.support import conditions, etcd_accounts, etcd_cluster, etcd_json, etcd_shop
 from tiercast.api import base, people

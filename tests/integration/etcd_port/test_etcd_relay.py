@@ -5,12 +5,12 @@ import anyio.abc
 import pytest
 
 from bench import ports
-from coordinator import names
-from coordinator.mic.state import keys
 from coordinator.runtime.roles import etcd_relay
+from coordinator.state import keys
 from tests.support import conditions, etcd_shop, mic_world
 from tiercast import errors
 from tiercast.common import endpoints
+from tiercast_core import names
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 HOST = "127.0.0.1"

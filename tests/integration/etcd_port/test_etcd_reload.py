@@ -11,12 +11,12 @@ import msgspec
 import pytest
 
 from bench import ports
-from coordinator import role
-from coordinator.config import core_params
-from coordinator.runtime.relay import ic, relay_etcd
+from coordinator.ic import ic, relay_etcd
 from coordinator.runtime.roles import etcd_listener, etcd_relay, mic
-from coordinator.trust import authority, certificates
 from tests.support import conditions, core_roles
+from tiercast_core import role
+from tiercast_core.document import core_params
+from tiercast_core.trust import authority, certificates
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 ROLES = pytest.mark.parametrize(

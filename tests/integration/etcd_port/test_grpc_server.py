@@ -11,12 +11,12 @@ import pytest
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
 from coordinator.api.etcd import grpc_server
-from coordinator.domains import accounts
-from coordinator.hop import handshake_queue
+from coordinator.auth import accounts
 from coordinator.store.backends import memory
-from coordinator.support import tcp
 from tests.support import conditions, etcd_listener
 from tiercast.common import limits
+from tiercast_core.hop import handshake_queue
+from tiercast_core.support import tcp
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 CODE = grpc.StatusCode

@@ -9,10 +9,9 @@ import os
 import anyio
 import pytest
 
-from coordinator import names
-from coordinator.mic.backup import export
-from coordinator.mic.problems import of_system
-from coordinator.mic.state import keys, leadership
+from coordinator.releases.backup import export
+from coordinator.state import keys, leadership
+from coordinator.status.problems import of_system
 from coordinator.store import commands
 from coordinator.store.backends.etcd import access, latency, messages, space, watcher
 from coordinator.store.backends.etcd import store as etcd
@@ -20,6 +19,7 @@ from tests.support import conditions, etcd_cluster, etcd_releases, mic_world
 from tiercast import errors
 from tiercast.api import backups, base, kv
 from tiercast.common import limits
+from tiercast_core import names
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 MIB = 1024 * 1024

@@ -12,12 +12,12 @@ import pytest
 import trustme
 
 from bench import ports
-from coordinator import names
 from coordinator.runtime.store import engine
 from coordinator.store import commands
 from coordinator.store.backends.etcd import store
 from tests.support import conditions, etcd_cluster, etcd_releases
 from tiercast import errors
+from tiercast_core import names
 
 pytestmark = [
     pytest.mark.integration,

@@ -3,8 +3,8 @@
 import anyio.to_thread
 import pytest
 
-from coordinator.mic.state import keys, records
 from coordinator.runtime.store import adoption, etcd, files
+from coordinator.state import keys, records
 from coordinator.store import commands, mvcc
 from tests.support import etcd_cluster, mic_world
 

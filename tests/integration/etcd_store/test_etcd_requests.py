@@ -15,8 +15,8 @@ from aetcd.rpc import rpc_pb2
 from aiohttp import test_utils, web
 
 from coordinator.api.etcd import service
-from coordinator.domains import accounts
-from coordinator.mic.state import keys, records
+from coordinator.auth import accounts
+from coordinator.state import keys, records
 from coordinator.store import commands
 from coordinator.store.backends.etcd import access, gateway, grpc_transactions, messages, premises
 from coordinator.store.backends.etcd import store as etcd

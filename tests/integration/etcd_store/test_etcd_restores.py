@@ -4,11 +4,11 @@ import contextlib
 
 import pytest
 
-from coordinator.host import disk
 from coordinator.store import commands
 from coordinator.store.backends.etcd import history_marks, restores
 from tests.support import etcd_cluster
 from tiercast import errors
+from tiercast_core.host import disk
 
 pytestmark = [pytest.mark.integration, pytest.mark.etcd, pytest.mark.anyio]
 

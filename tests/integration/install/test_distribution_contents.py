@@ -8,7 +8,7 @@ import zipfile
 import pytest
 from hatchling.builders import sdist, wheel
 
-from tests.support import release_builds, used_checkout
+from tests.support import packages, release_builds, used_checkout
 
 
 @pytest.fixture(scope="module")
@@ -26,9 +26,7 @@ def build(builder, project, directory):
 
 
 @pytest.mark.parametrize("builder", [wheel.WheelBuilder, sdist.SdistBuilder])
-@pytest.mark.parametrize(
-    ("project", "packages"), [(".", ("bench", "coordinator", "nodeagent", "tiercast")), ("client", ("tiercast",))]
-)
+@pytest.mark.parametrize(("project", "packages"), [(".", packages.SHIPPED), ("client", ("tiercast",))])
 def test_a_distribution_has_the_source_and_no_private_file(checkout, tmp_path, builder, project, packages):
     files = build(builder, checkout / project, tmp_path)
     assert [name for name, data in files.items() if used_checkout.PRIVATE_TEXT in data] == []

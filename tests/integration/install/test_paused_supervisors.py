@@ -20,7 +20,7 @@ LAUNCHER = f"""
         return agent.was_stopped
 """
 DEV = f"""
-    from coordinator.runtime.dev import processes
+    from tiercast_cli.local.dev import processes
     def wait():
         return processes.Supervisor(0, {{signal.SIGTERM}}, set()).wait({WAIT_S})
 """

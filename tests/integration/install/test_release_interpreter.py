@@ -12,9 +12,9 @@ import sys
 from tests.support import installation, release_builds
 
 REPLACED = {
-    ("coordinator/support/syscalls.py", "os.memfd_create"),
-    ("coordinator/support/syscalls.py", "os.pidfd_open"),
-    ("coordinator/support/syscalls.py", "signal.pidfd_send_signal"),
+    ("tiercast_core/support/syscalls.py", "os.memfd_create"),
+    ("tiercast_core/support/syscalls.py", "os.pidfd_open"),
+    ("tiercast_core/support/syscalls.py", "signal.pidfd_send_signal"),
 }
 """What the release's Python lacks, by the file that makes the system call itself instead."""
 SET_LATER = {("tiercast/settings/reports.py", "sys.last_value")}

@@ -7,8 +7,8 @@ import shutil
 import subprocess
 
 from bench import startup
-from coordinator import program
 from tests.support import installation, release_builds, small_releases
+from tiercast_core import program
 
 
 def launcher():

@@ -9,11 +9,11 @@ import re
 import pytest
 import trustme
 
-from coordinator import program
 from nodeagent.installer import install
 from tests.released import releases
 from tests.support import installation, release_builds, systemd_machines
 from tests.support.systemd_machines import wait
+from tiercast_core import program
 
 pytestmark = [pytest.mark.integration, pytest.mark.root, pytest.mark.story, pytest.mark.timeout(900)]
 

@@ -6,18 +6,18 @@ import anyio
 import pytest
 
 from coordinator.api.etcd import listener
-from coordinator.mic.keyspace import site_quota
-from coordinator.mic.kv import limit_usage
-from coordinator.mic.problems import of_sites, of_system
-from coordinator.propagation.outbox import receiving
-from coordinator.runtime.relay import port_usage
+from coordinator.ic import port_usage
+from coordinator.keys import limit_usage
+from coordinator.keyspace import site_quota
 from coordinator.runtime.roles import direct_listener
 from coordinator.runtime.store import control_socket
+from coordinator.status.problems import of_sites, of_system
 from nodeagent.servershell.monitoring import role_metrics
 from tests.support import conditions, direct_world
 from tests.tidy import tree
 from tiercast.api import backlog, base, frames, kv
 from tiercast.common import limits, settings
+from tiercast_core.propagation.outbox import receiving
 
 pytestmark = pytest.mark.integration
 MIB = 1024 * 1024

@@ -8,11 +8,11 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.config import core_params, model
 from coordinator.runtime.roles import mic, ws
 from tests.support import builders, core_roles, mic_world
 from tiercast.api import base, kv
 from tiercast.common import limits
+from tiercast_core.document import core_params, model
 
 pytestmark = pytest.mark.integration
 QUOTA_BYTES = 64 * 1024

@@ -15,11 +15,11 @@ import anyio.abc
 import msgspec
 import pytest
 
-from coordinator import names
 from nodeagent.servershell.local import local_view, view_socket
 from tests.integration import processes
 from tests.support import conditions
 from tiercast.common import limits
+from tiercast_core import names
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "local_watch.py"

@@ -10,8 +10,8 @@ import time
 import pytest
 
 from bench.demo import cleanup
-from coordinator.host import process_tree, procfs
 from tests.support import conditions, installation
+from tiercast_core.host import process_tree, procfs
 
 pytestmark = pytest.mark.system
 HOLDER = "trap '' TERM; echo $$; read line"

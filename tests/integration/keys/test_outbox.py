@@ -11,13 +11,13 @@ import pytest
 
 import tiercast
 from bench.demo import addresses
-from coordinator.cli import exits
-from coordinator.host import procfs
 from tests.integration import two_site_cluster
 from tests.support import both_stores, loaded_commands
 from tiercast.common import limits
 from tiercast.connection import local_socket
 from tiercast.connection.portable import agent
+from tiercast_cli.console import exits
+from tiercast_core.host import procfs
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 

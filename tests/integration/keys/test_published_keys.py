@@ -17,14 +17,14 @@ import yaml
 
 import tiercast
 from bench.demo import addresses, cluster
-from coordinator.cli import exits
-from coordinator.hop.keys import journal
 from coordinator.runtime.store import inspect
 from tests.integration import two_site_cluster
 from tests.support import both_stores, conditions, loaded_commands, manual, small_client
 from tiercast import aio, transport
 from tiercast.common import limits, settings
 from tiercast.connection import portable
+from tiercast_cli.console import exits
+from tiercast_core.hop.keys import journal
 
 pytestmark = [
     pytest.mark.integration,

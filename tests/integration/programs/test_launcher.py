@@ -14,12 +14,12 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import effects
-from coordinator.host import procfs
 from nodeagent.supervision import launcher, machine, orphans, output, supervisor
 from tests.integration import processes
 from tests.support import conditions
 from tiercast.common import clock
+from tiercast_core import effects
+from tiercast_core.host import procfs
 
 pytestmark = pytest.mark.integration
 
@@ -39,7 +39,7 @@ while True:
 """
 NODE = """
 import sys, anyio, msgspec
-from coordinator import effects
+from tiercast_core import effects
 from nodeagent.supervision import launcher
 async def main():
     bound = launcher.LinuxLauncher(bound=True)

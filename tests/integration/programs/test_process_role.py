@@ -12,8 +12,6 @@ import anyio
 import pytest
 
 from bench import ports
-from coordinator import names, role
-from coordinator.host import procfs
 from nodeagent import testing
 from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
@@ -21,6 +19,8 @@ from nodeagent.supervision import active_state, exits, orphans
 from tests.integration import nodes, processes
 from tests.integration.programs.process_roles import SERVICE, asynchronous, plain, service
 from tests.support import conditions
+from tiercast_core import names, role
+from tiercast_core.host import procfs
 
 pytestmark = pytest.mark.integration
 
@@ -338,7 +338,7 @@ async def test_an_unknown_type_is_refused(tmp_path: pathlib.Path) -> None:
 def test_a_worker_node_imports_nothing_heavy() -> None:
     script = (
         "import sys; sys.argv[0] = 'tiercast'\n"
-        "from nodeagent.basedrole import host; from coordinator.host import catalogue; from "
+        "from nodeagent.basedrole import host; from tiercast_core.host import catalogue; from "
         "nodeagent.roles import process, greeter\n"
         "print(sorted({'pydantic', 'yaml', 'aiohttp', 'pysyncobj'} & set(sys.modules)))"
     )

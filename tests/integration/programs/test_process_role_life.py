@@ -14,14 +14,15 @@ from typing import Any
 import pytest
 
 from bench import ports
-from coordinator import names
-from coordinator.host import process_tree, procfs, program_problems
 from nodeagent.roles import process
 from nodeagent.roles.programs import watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.programs.process_roles import QUICK, SERVICE, asynchronous, plain, service, sh
 from tests.support import conditions, timers
+from tiercast_core import names
+from tiercast_core.host import process_tree, procfs
+from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.integration
 

@@ -17,14 +17,14 @@ import anyio.to_thread
 import pytest
 
 from bench import ports
-from coordinator import names
-from coordinator.mic.request import program_output
+from coordinator.request import program_output
 from nodeagent.roles import probe_params, process_params, process_type
 from nodeagent.roles.programs import finished, notify_socket, probes
 from nodeagent.supervision import control_group, exits, ready_marks
 from tests.integration import nodes, processes
 from tests.integration.programs.process_roles import QUICK, asynchronous, plain, sh
 from tests.support import conditions, timers
+from tiercast_core import names
 
 pytestmark = pytest.mark.integration
 

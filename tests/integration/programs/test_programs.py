@@ -11,9 +11,9 @@ from typing import Any, Self
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from coordinator.host import procfs
 from tests.integration import redis_writer, two_site_cluster
 from tests.support import loaded_commands
+from tiercast_core.host import procfs
 
 pytestmark = [pytest.mark.integration, pytest.mark.programs]
 

@@ -13,10 +13,10 @@ import pydantic
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from coordinator import role
 from nodeagent import testing
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, manual
+from tiercast_core import role
 
 pytestmark = pytest.mark.integration
 
@@ -58,7 +58,7 @@ def environment(tmp_path: pathlib.Path) -> pathlib.Path:
     shutil.copytree(ROOT / "examples" / "notice", tmp_path / "notice")
     subprocess.run([*pip, *offline, tmp_path / "ticker", tmp_path / "notice"], check=True)
     command = made / "bin" / "tiercast"
-    command.write_text(f"#!{made}/bin/python\nfrom coordinator.cli import start\nstart.main()\n")
+    command.write_text(f"#!{made}/bin/python\nfrom tiercast_cli import start\nstart.main()\n")
     command.chmod(0o755)
     return made / "bin"
 

@@ -13,13 +13,13 @@ import tempfile
 
 import pytest
 
-from coordinator import effects, role
-from coordinator.config import model
 from nodeagent import testing
 from nodeagent.roles import job_type, process_type
 from nodeagent.supervision import job_folder, launcher, orphans
 from tests.support import conditions
 from tiercast.api import job_messages
+from tiercast_core import effects, role
+from tiercast_core.document import model
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
 USER = pwd.getpwnam("daemon")
@@ -240,7 +240,7 @@ def test_a_program_that_cannot_work_in_its_sandbox_is_rejected_with_the_cause(ro
 SERVER = """
 import json, sys
 from coordinator import role
-from coordinator.support import syscalls
+from tiercast_core.support import syscalls
 from nodeagent import testing
 from nodeagent.roles import process_type
 
@@ -281,7 +281,7 @@ def test_a_command_does_not_run_if_its_sandbox_fails_after_the_check(root):
     mounts = effects.Mounts(str(root / "private"), read_only_system=True, state_directories=(str(root),))
     command = effects.Command(("/bin/touch", "ran"), {}, str(root), os.devnull, effects.Bounds(mounts=mounts))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("coordinator.support.syscalls._MOUNT_SETATTR", 9999)
+        patch.setattr("tiercast_core.support.syscalls._MOUNT_SETATTR", 9999)
         with pytest.raises(OSError, match=r"Linux 5\.12"):
             launcher.LinuxLauncher().spawn(command)
     assert not (root / "ran").exists()

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cleanup, observe
-from coordinator.support import zstd
 from nodeagent.supervision import memory_directory
 from tests.integration import two_site_cluster
 from tests.support import conditions, loaded_commands
@@ -19,6 +18,7 @@ from tiercast import errors
 from tiercast.api import routes
 from tiercast.common import limits
 from tiercast.connection import api_client, contexts, https
+from tiercast_core.support import zstd
 
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
 pytestmark = [

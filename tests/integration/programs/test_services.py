@@ -12,11 +12,11 @@ import yaml
 
 import tiercast
 from bench.demo import addresses
-from coordinator.cli import exits
 from tests.integration import two_site_cluster
 from tests.support import conditions, loaded_commands, manual
 from tiercast import aio
 from tiercast.connection import portable
+from tiercast_cli.console import exits
 
 pytestmark = [pytest.mark.integration, pytest.mark.story, pytest.mark.system]
 

@@ -7,10 +7,10 @@ import subprocess
 
 import pytest
 
-from coordinator import names
-from coordinator.support import syscalls
-from coordinator.trust import authority, tls
 from tests.tidy import tree
+from tiercast_core import names
+from tiercast_core.support import syscalls
+from tiercast_core.trust import authority, tls
 
 pytestmark = pytest.mark.integration
 

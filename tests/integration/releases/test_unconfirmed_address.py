@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from bench.demo import addresses
-from coordinator.propagation.child import freshness
 from tests.integration import two_site_cluster
 from tests.support import loaded_commands, store_network
+from tiercast_core.propagation.child import freshness
 
 pytestmark = [pytest.mark.integration, pytest.mark.root]
 

@@ -7,12 +7,12 @@ import pathlib
 import signal
 import subprocess
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import control_client
 from tests.support import conditions, installation
 from tiercast.common import clock, limits, settings
+from tiercast_cli.local.coordinator import bootstrap
+from tiercast_core import names
+from tiercast_core.document import model
 
 ADDRESS = "127.0.77.1"
 PATIENCE_S = {signal.SIGUSR1: 4.0, signal.SIGUSR2: limits.READY_TIMEOUT_S}
@@ -60,7 +60,7 @@ class Server:
             text = f"lambda *_: setattr(limits, 'READY_TIMEOUT_S', {patience_s})"
             code += f"signal.signal({number:d}, {text}); "
         code += "from nodeagent.supervision import reaping; reaping.ROUND_S = 0.5; "
-        code += "from nodeagent.main.commands import server; server()"
+        code += "from tiercast_cli.local.agent.commands import server; server()"
         return [str(installation.python()), "-P", "-c", code, "run", "--dir", str(self.layout.root)]
 
     def kill(self) -> None:
@@ -85,6 +85,6 @@ until = functools.partial(conditions.until, ignoring=(Exception,))
 
 
 def ask_to_stop(server: Server, *words: str) -> subprocess.CompletedProcess[str]:
-    code = "from nodeagent.main.commands import server; server()"
+    code = "from tiercast_cli.local.agent.commands import server; server()"
     argv = [str(installation.python()), "-P", "-c", code, "stop", "--dir", str(server.layout.root), *words]
     return subprocess.run(argv, capture_output=True, text=True, timeout=90, check=False)

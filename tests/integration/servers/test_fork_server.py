@@ -10,12 +10,12 @@ import anyio
 import pytest
 
 from bench.demo import cleanup
-from coordinator import effects
-from coordinator.host import procfs
 from nodeagent.main import preload
 from nodeagent.supervision import fork_client, fork_protocol, launcher, orphans
 from tests.integration import two_site_cluster
 from tests.integration.servers.process_facts import descriptors, words
+from tiercast_core import effects
+from tiercast_core.host import procfs
 
 USAGE_ERROR = 64
 

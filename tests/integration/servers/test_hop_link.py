@@ -12,14 +12,14 @@ from contextlib import asynccontextmanager
 import pytest
 import uvloop
 
-from coordinator import names
-from coordinator.hop import credentials, dial, link, serve
-from coordinator.propagation.protocol import messages, objects, wire
-from coordinator.trust import authority, peers
 from tests.integration import linkends
 from tests.support import conditions
 from tiercast import errors
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, link, serve
+from tiercast_core.propagation.protocol import messages, objects, wire
+from tiercast_core.trust import authority, peers
 
 pytestmark = pytest.mark.integration
 

@@ -7,13 +7,13 @@ import time
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, dial, handshake_queue, serve, tls_session
-from coordinator.support import tcp
-from coordinator.trust import authority
 from tests.security import cluster
 from tests.support import accepting_parent
 from tiercast.common import clock, limits
+from tiercast_core import names
+from tiercast_core.hop import credentials, dial, handshake_queue, serve, tls_session
+from tiercast_core.support import tcp
+from tiercast_core.trust import authority
 
 ADDRESS = "127.0.0.1"
 WAITED_S = 0.2

@@ -11,11 +11,11 @@ import tempfile
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import tls_session, tls_transport
-from coordinator.trust import authority, tls
 from tests.integration import linkends
 from tests.support import conditions
+from tiercast_core import names
+from tiercast_core.hop import tls_session, tls_transport
+from tiercast_core.trust import authority, tls
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from bench.demo import addresses, cleanup, cluster, observe
-from coordinator.host import disk
-from coordinator.trust import authority, certificates, signing
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands
+from tiercast_core.host import disk
+from tiercast_core.trust import authority, certificates, signing
 
 pytestmark = pytest.mark.story
 

@@ -11,13 +11,13 @@ import pytest
 
 import coordinator.api.etcd
 from bench import ports
-from coordinator import role
-from coordinator.config import core_params
-from coordinator.host import error_count, event_loop, unix_socket
 from coordinator.runtime.roles import etcd_relay, mic
-from coordinator.support import connection_errors, tcp
 from tests.support import conditions, core_roles
 from tiercast.common import settings
+from tiercast_core import role
+from tiercast_core.document import core_params
+from tiercast_core.host import error_count, event_loop, unix_socket
+from tiercast_core.support import connection_errors, tcp
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 

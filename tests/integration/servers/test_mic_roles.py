@@ -14,17 +14,14 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import names, role
-from coordinator.config import core_params, model
-from coordinator.hop import link
-from coordinator.mic.state import keys, moves
-from coordinator.runtime import server_state, types
-from coordinator.runtime.relay import ic
+from coordinator import role_types
+from coordinator.ic import ic
+from coordinator.runtime import server_state
 from coordinator.runtime.roles import dc, mic, ws
 from coordinator.runtime.store import adoption, handover, recovery
+from coordinator.state import keys, moves
 from coordinator.store import commands
 from coordinator.store.backends.raft.disk import files
-from coordinator.trust import tls
 from tests.support import conditions, mic_world
 from tests.support.core_roles import (
     C1,
@@ -41,6 +38,10 @@ from tests.support.core_roles import (
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits, settings
+from tiercast_core import names, role
+from tiercast_core.document import core_params, model
+from tiercast_core.hop import link
+from tiercast_core.trust import tls
 
 pytestmark = pytest.mark.integration
 
@@ -297,8 +298,10 @@ def test_a_port_that_is_taken_is_a_refusal_with_its_code_and_leaves_nothing_open
 
 
 def test_the_core_types_are_those_of_the_document_and_light_to_import() -> None:
-    assert {kind.name for kind in (types.MIC, types.IC, types.DC, types.WS)} == set(model.CORE_TYPES)
-    assert [kind.load() for kind in (types.MIC, types.IC, types.DC, types.WS)] == [
+    assert {kind.name for kind in (role_types.MIC, role_types.IC, role_types.DC, role_types.WS)} == set(
+        model.CORE_TYPES
+    )
+    assert [kind.load() for kind in (role_types.MIC, role_types.IC, role_types.DC, role_types.WS)] == [
         mic.MicRole,
         ic.IcRole,
         dc.DcRole,

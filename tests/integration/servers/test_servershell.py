@@ -15,8 +15,6 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from bench.demo import cleanup
-from coordinator.host import disk, lock, procfs, unix_socket
-from coordinator.trust import authority
 from nodeagent.main import control_client, run_server
 from nodeagent.servershell import shell
 from nodeagent.servershell.local import view_socket
@@ -25,6 +23,8 @@ from tests.integration.servers.lone_agent import ADDRESS, Server, ask_to_stop, u
 from tests.support import conditions, files_in_use
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core.host import disk, lock, procfs, unix_socket
+from tiercast_core.trust import authority
 
 DEADLINE_S = 60.0
 

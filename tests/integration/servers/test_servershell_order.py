@@ -7,14 +7,14 @@ from collections.abc import Sequence
 import anyio
 import pytest
 
-from coordinator import effects, names
-from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import run_server
 from nodeagent.servershell import events, shell
 from nodeagent.supervision import orphans
 from tests.integration.servers import lone_agent
 from tests.support import conditions
 from tiercast.common import clock, settings
+from tiercast_cli.local.coordinator import bootstrap
+from tiercast_core import effects, names
 
 pytestmark = pytest.mark.integration
 NODE = names.NodeName("hello1")

@@ -12,11 +12,11 @@ import pytest
 
 from bench.chain import counters
 from bench.demo import cleanup, cluster
-from coordinator.host import procfs
 from nodeagent.main import immortal
 from tests.integration import two_site_cluster
 from tests.integration.servers import process_facts
 from tests.support import release_builds
+from tiercast_core.host import procfs
 
 ADDRESS = "127.0.58.1"
 PRIVATE = "only-the-agent-knows-\udcff"

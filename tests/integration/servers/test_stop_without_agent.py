@@ -5,9 +5,9 @@ import shutil
 import msgspec
 import pytest
 
-from coordinator.config import model
 from nodeagent.supervision import orphans
 from tests.integration.servers import lone_agent
+from tiercast_core.document import model
 
 pytestmark = pytest.mark.integration
 

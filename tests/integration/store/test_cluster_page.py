@@ -12,9 +12,9 @@ import subprocess
 import pytest
 
 from bench.demo import addresses, cluster
-from coordinator import program
 from tests.released import releases
 from tests.support import conditions, release_builds, steady_client, store_network, store_page
+from tiercast_core import program
 
 pytestmark = [
     pytest.mark.story,

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.mic.state import leadership, takeover
 from coordinator.runtime.store import inspect
+from coordinator.state import leadership, takeover
 from coordinator.store.backends.raft import comparison, messages, transport
 from tests.support import comparing_world, conditions, mic_world, store_group
+from tiercast_core import names
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 SERVERS = {f"token/{name}/127.0.0.1": names.ServerId(name) for name in ("c1", "c2", "c3")}

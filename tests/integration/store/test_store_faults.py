@@ -15,14 +15,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator.host import disk as disks
 from coordinator.mic import startup
-from coordinator.mic.state import high_water_mark
 from coordinator.runtime.store import files
+from coordinator.state import high_water_mark
 from coordinator.store import commands
 from coordinator.store.backends.raft import member
 from tests.support import builders, conditions, loop_disk, mic_world, store_writer
 from tiercast import errors
+from tiercast_core.host import disk as disks
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio, pytest.mark.real_timeouts("store")]
 

@@ -10,14 +10,14 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from coordinator.hop import ledger
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import objects
-from coordinator.trust import signing
 from tests.integration import two_site_cluster as clusters
 from tests.support import loaded_commands, store_page
 from tiercast.common import limits
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import signing
 
 pytestmark = [pytest.mark.story, pytest.mark.integration, pytest.mark.timeout(480)]
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from coordinator import names
-from coordinator.mic.state import keys, leadership, takeover
+from coordinator.state import keys, leadership, takeover
 from coordinator.store import commands
 from coordinator.store.backends.raft import liveness
 from tests.support import mic_world, store_group
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import names
 
 pytestmark = [pytest.mark.integration, pytest.mark.anyio]
 SERVERS = {f"token/{name}/127.0.0.1": names.ServerId(name) for name in ("c1", "c2", "c3")}

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from playwright.async_api import expect
 
-from coordinator import names
 from tests.support import browser, fake_mic, fake_mic_holds, fake_mic_programs
 from tiercast.api import base, jobs, machine_facts, migration, stages, views
+from tiercast_core import names
 
 HOSTILE = "<img src=x onerror=alert(1)>'\"</script>{{7*7}}\N{RIGHT-TO-LEFT OVERRIDE}"
 PAGES = (

@@ -8,7 +8,7 @@ import anyio
 import pytest
 from playwright.async_api import expect
 
-from coordinator.mic.restarts import restart_status
+from coordinator.restarts import restart_status
 from tests.support import browser, mic_world, simulated_chain
 from tiercast.api import base, kv, secrets
 

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from playwright.async_api import expect
 
-from coordinator import names
 from tests.support import browser, fake_mic
 from tiercast.api import base, steps, views
+from tiercast_core import names
 
 pytestmark = [
     pytest.mark.anyio,

@@ -5,12 +5,12 @@ import json
 import pytest
 from playwright.async_api import expect
 
-from coordinator.mic.kv import delivery, publishing
-from coordinator.mic.settings import server_readers
-from coordinator.propagation.keys import reader_table
+from coordinator.keys import delivery, publishing
+from coordinator.settings import server_readers
 from tests.integration.web.key_pages import HOSTILE, Keys
 from tests.support import browser, simulated_chain
 from tiercast.api import base, kv, people, readers, site_values
+from tiercast_core.propagation.keys import reader_table
 
 pytestmark = [
     pytest.mark.anyio,

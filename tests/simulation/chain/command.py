@@ -12,13 +12,10 @@ import sys
 
 import msgspec
 
-import coordinator
-import nodeagent
-import tiercast
-from coordinator.host import role_types
 from tests.simulation.chain import mutation, ordinary_days, planted, play, records, registry, scenario, search, shrink
 from tests.simulation.linux import host, shortcuts
-from tests.support import seeds
+from tests.support import packages, seeds
+from tiercast_core.host import role_types
 
 NOT_PRELOADED = (
     "__main__",
@@ -149,7 +146,7 @@ def prepare():
     host.install()
     shortcuts.install()
     registry.load()
-    for package in (coordinator, nodeagent, tiercast):
+    for package in map(importlib.import_module, packages.PRODUCT):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not any(part in module.name for part in NOT_PRELOADED):
                 importlib.import_module(module.name)

@@ -7,32 +7,32 @@ import pathlib
 
 import msgspec
 
-from coordinator import role
-from coordinator.config import standby, topology
-from coordinator.hop import site_lines
-from coordinator.mic.artifacts import urgency
-from coordinator.mic.backup import memberships
-from coordinator.mic.request import rollout_history
-from coordinator.mic.restarts import pending, rotations
-from coordinator.mic.rollout import starting
-from coordinator.mic.rollout.actions import controller
-from coordinator.mic.rollout.planning import strategy
-from coordinator.mic.rollout.reports import running_versions
-from coordinator.mic.rollout.rules import decide, policy
-from coordinator.propagation import expected, needs, role_states
-from coordinator.propagation.child import freshness, object_verifier
-from coordinator.propagation.failover import copies, electorate, placements, protection
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import objects, restarts
+from coordinator.releases.artifacts import urgency
+from coordinator.releases.backup import memberships
+from coordinator.releases.rollout import starting
+from coordinator.releases.rollout.actions import controller
+from coordinator.releases.rollout.planning import strategy
+from coordinator.releases.rollout.reports import running_versions
+from coordinator.releases.rollout.rules import decide, policy
+from coordinator.request import rollout_history
+from coordinator.restarts import pending, rotations
 from coordinator.runtime import server_state
 from coordinator.runtime.store import recovery
-from coordinator.support import service_tracker
 from nodeagent.basedrole import fallback, follower, role_state
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
 from nodeagent.servershell.downloads import secret_needs
 from nodeagent.servershell.restarts import planning, revert_timer, running
 from tiercast.api import group_states
+from tiercast_core import role
+from tiercast_core.document import standby, topology
+from tiercast_core.hop import site_lines
+from tiercast_core.propagation import expected, needs, role_states
+from tiercast_core.propagation.child import freshness, object_verifier
+from tiercast_core.propagation.failover import copies, electorate, placements, protection
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import objects, restarts
+from tiercast_core.support import service_tracker
 
 BUGS = {}
 STORIES = {}

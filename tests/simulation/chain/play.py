@@ -15,12 +15,12 @@ import traceback
 
 import msgspec
 
-from coordinator.host import logs
 from nodeagent.supervision import memory_directory
 from tests.simulation.chain import ending, generator, planted, records, registry, scenario, world
 from tests.simulation.linux import folders, kernel
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
+from tiercast_core.host import logs
 
 CPU_S = 300
 STORY, LOGS = 1, 2

@@ -10,13 +10,14 @@ import shlex
 import msgspec
 import yaml
 
-from coordinator.cli import main, session
 from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
 from tests.simulation.chain.promises import applications, forecasts
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
 from tests.support import hints
+from tiercast_cli import main
+from tiercast_cli.console import session
 
 COMMAND_S = 400.0
 START_S = 60.0

@@ -15,14 +15,9 @@ from concurrent import futures
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from coordinator.artifacts import worker
-from coordinator.hop import link, tls_transport
-from coordinator.hop.artifacts import artifact_cache
-from coordinator.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
-from coordinator.mic.config import compiling
+from coordinator.releases.revisions import compiling
 from coordinator.runtime.store import next_group
 from coordinator.store.backends.raft.disk import files, journal, snapshot
-from coordinator.support import disk_thread, syscalls
 from nodeagent.supervision import (
     accounts,
     child_setup,
@@ -37,6 +32,11 @@ from tests.simulation.linux.kernel import KERNEL
 from tiercast import direct
 from tiercast.connection.portable import runtimes
 from tiercast.settings import reports
+from tiercast_core.artifacts import worker
+from tiercast_core.hop import link, tls_transport
+from tiercast_core.hop.artifacts import artifact_cache
+from tiercast_core.host import event_loop, lock, logs, machine_addresses, machine_record, process_tree, procfs
+from tiercast_core.support import disk_thread, syscalls
 
 
 def install():

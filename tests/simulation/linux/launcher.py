@@ -9,11 +9,11 @@ import sys
 
 import anyio
 
-from coordinator import effects
-from coordinator.host import event_loop
 from nodeagent.main import node
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
+from tiercast_core import effects
+from tiercast_core.host import event_loop
 
 PROGRAMS = {}
 """For the base name of each simulated executable, the function that runs it. It gets the process and the command."""

@@ -6,15 +6,15 @@ import pathlib
 
 from coordinator.api import openapi
 from coordinator.api.http import pages
-from coordinator.host import unix_socket
 from coordinator.runtime import credentials
-from coordinator.trust import passphrases, passwords, signing
 from nodeagent.main import node
 from nodeagent.roles import process
 from nodeagent.roles.programs import probe_starter
 from nodeagent.servershell import certificate_renewal
 from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import reaping
+from tiercast_core.host import unix_socket
+from tiercast_core.trust import passphrases, passwords, signing
 
 NEVER_S, RARELY_S = 1e6, 30.0
 

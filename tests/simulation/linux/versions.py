@@ -6,13 +6,13 @@ import types
 import anyio
 import msgspec
 
-from coordinator import program
-from coordinator.artifacts import release
-from coordinator.propagation import site_reader
-from coordinator.propagation.protocol import events
 from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation, upgrade
 from tests.simulation.linux.kernel import KERNEL
+from tiercast_core import program
+from tiercast_core.artifacts import release
+from tiercast_core.propagation import site_reader
+from tiercast_core.propagation.protocol import events
 
 SOURCE = program.VERSION
 PLATFORM = "simulated-3.11"

@@ -1,9 +1,9 @@
 """What the publisher of the benchmark counts as acks."""
 
 from bench.propagation import mic
-from coordinator import names
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages
+from tiercast_core import names
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.protocol import messages
 
 SERVERS = [names.ServerId(name) for name in ("a", "b", "c")]
 VERSION, DIGEST = names.Version(1, 2), names.Digest("d" * 64)

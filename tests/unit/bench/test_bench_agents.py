@@ -7,12 +7,12 @@ import anyio
 import pytest
 
 from bench.propagation import lean_agents, receipts
-from coordinator import names
-from coordinator.hop import link
-from coordinator.propagation.protocol import messages, objects, split_acks, wire
-from coordinator.propagation.transfer import encoding
-from coordinator.trust import signing
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.hop import link
+from tiercast_core.propagation.protocol import messages, objects, split_acks, wire
+from tiercast_core.propagation.transfer import encoding
+from tiercast_core.trust import signing
 
 CLUSTER = names.ClusterId("c" * 16)
 SIGNER = signing.Signer(CLUSTER, bytes(32))

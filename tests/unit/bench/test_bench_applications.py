@@ -1,8 +1,8 @@
 """The two systems of `tiercast bench applications` are comparable."""
 
 from bench import applications
-from coordinator.config import expansion
 from tests.support import source_documents
+from tiercast_core.document import expansion
 
 
 def test_both_documents_have_the_same_roles():

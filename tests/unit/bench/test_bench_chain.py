@@ -3,9 +3,9 @@
 import socket
 
 from bench.chain import counters, document
-from coordinator.config import expansion
-from coordinator.config.reading import document as document_reading
-from coordinator.host import role_types
+from tiercast_core.document import expansion
+from tiercast_core.document.reading import document as document_reading
+from tiercast_core.host import role_types
 
 
 def roles(tax):

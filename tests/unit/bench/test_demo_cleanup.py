@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from coordinator.host import procfs
+from tiercast_core.host import procfs
 
 DEMO = """if True:
     import subprocess

@@ -3,9 +3,9 @@
 import pytest
 
 from bench.demo import addresses, cluster, documents, engine, preflight
-from coordinator.config import reading
-from coordinator.host import role_types
 from tiercast import errors
+from tiercast_core.document import reading
+from tiercast_core.host import role_types
 
 EDITIONS = (documents.EXAMPLE, documents.CHANGE, documents.WITHOUT_NORTH, documents.CORRECTED)
 

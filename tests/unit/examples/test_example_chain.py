@@ -2,9 +2,9 @@
 
 import yaml
 
-from coordinator.config import expansion
 from tests.support.source_documents import check_text
 from tests.tidy import tree
+from tiercast_core.document import expansion
 
 
 def test_the_example_describes_100_branches_in_250_lines():

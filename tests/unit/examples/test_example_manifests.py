@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from coordinator import program
 from tests.support import manifests
+from tiercast_core import program
 
 NAMES = sorted(path.name for path in manifests.FOLDER.glob("*.yaml"))
 ALL_TEXT = "".join(path.read_text() for path in sorted(manifests.FOLDER.iterdir()))

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from coordinator import effects
 from nodeagent.supervision import child_setup
+from tiercast_core import effects
 
 
 @pytest.mark.root
@@ -23,8 +23,8 @@ def test_a_release_is_read_only_for_the_program_alone(tmp_path):
 
 HOOK = """
 import os, subprocess, sys
-from coordinator import effects
-from coordinator.support import syscalls
+from tiercast_core import effects
+from tiercast_core.support import syscalls
 from nodeagent.supervision import child_setup
 
 print(syscalls.mounts_propagate("release"))

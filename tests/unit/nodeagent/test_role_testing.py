@@ -11,8 +11,8 @@ import anyio.abc
 import anyio.lowlevel
 import pytest
 
-from coordinator import effects, names, role
 from nodeagent import testing
+from tiercast_core import effects, names, role
 
 
 class Params(role.Params, frozen=True):

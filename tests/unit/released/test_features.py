@@ -1,16 +1,16 @@
-"""Every document key and role parameter that the previous release lacks has a row in `coordinator.features`."""
+"""Every document key and role parameter that the previous release lacks has a row in `tiercast_core.features`."""
 
 import re
 
 import pytest
 
-from coordinator import features, program
-from coordinator.config import grants, model, receivers
-from coordinator.propagation.protocol import messages
 from tests.released import formats, registry, releases, type_lines
 from tiercast.api import compatibility
+from tiercast_core import features, program
+from tiercast_core.document import grants, model, receivers
+from tiercast_core.propagation.protocol import messages
 
-HOW_TO_ADD = "add a line to IN_DOCUMENTS in coordinator/features.py"
+HOW_TO_ADD = "add a line to IN_DOCUMENTS in tiercast_core/features.py"
 REJECTED = {"health.done"}
 """Paths that the types have but that no valid document contains."""
 PARAMETERS = {

@@ -13,10 +13,8 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-import coordinator
-import nodeagent
-import tiercast
 from tests.released import encodings, formats, records, registry, releases, upgrade_notes
+from tests.support import packages
 
 FORMATS_SHA256 = {
     releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
@@ -89,7 +87,7 @@ def test_released_bytes_with_a_random_part_decode(release: releases.Release, nam
 
 
 def modules() -> Iterator[types.ModuleType]:
-    for package in (coordinator, nodeagent, tiercast):
+    for package in map(importlib.import_module, packages.PRODUCT):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not found.name.endswith("__main__"):
                 yield importlib.import_module(found.name)

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from coordinator import features, program
-from coordinator.cli.commands import status
 from tests.released import releases
 from tests.support import fake_mic, terminal
 from tiercast.api import base
+from tiercast_cli.status import status
+from tiercast_core import features, program
 
 
 def test_the_releases_sort_in_the_order_of_their_protocols():

@@ -5,8 +5,8 @@ import socket
 import subprocess
 import sys
 
-from coordinator.host import procfs
 from tests.support import conditions
+from tiercast_core.host import procfs
 
 COUNTS = "import itertools, sys\nfor n in itertools.count(): print(n, flush=True)"
 

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 import tiercast
-from coordinator import names
 from tests.support import conditions
 from tiercast import errors, rollouts, transport
 from tiercast.api import base
 from tiercast.connection import api_client, contexts, polling
+from tiercast_core import names
 
 
 class Api:
@@ -271,7 +271,7 @@ def test_wait_follows_the_stages_and_then_the_servers():
 def test_importing_the_client_loads_no_heavy_library():
     code = (
         "import sys, tiercast, tiercast.rollouts; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', "
-        "'yaml', 'coordinator.cli'} & set(sys.modules))"
+        "'yaml', 'tiercast_cli.console'} & set(sys.modules))"
     )
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
 

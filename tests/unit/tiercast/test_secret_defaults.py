@@ -6,8 +6,8 @@ import msgspec
 import pydantic
 import pytest
 
-from coordinator.host import settings_variables
 from tiercast.settings import models, secret_defaults
+from tiercast_core.settings import settings_variables
 
 DEFAULT = pydantic.SecretStr("dev")
 

@@ -5,8 +5,8 @@ import os
 import pytest
 
 import tiercast
-from coordinator.trust import authority
 from tiercast import testing
+from tiercast_core.trust import authority
 
 
 @pytest.fixture

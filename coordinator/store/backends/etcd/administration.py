@@ -17,7 +17,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, names
 from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.etcd import (
     gateway,
@@ -30,8 +29,9 @@ from coordinator.store.backends.etcd import (
 )
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
-from coordinator.support import new_file
 from tiercast import errors
+from tiercast_core import effects, names
+from tiercast_core.support import new_file
 
 ROOT_BYTES: Final = 4
 KEYS_PER_READ: Final = 100  # keys read in one request

@@ -13,9 +13,9 @@ import enum
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from coordinator import effects
 from coordinator.store.backends.etcd import access, keys, latency, logins, members, messages, refusals
 from tiercast import errors
+from tiercast_core import effects
 
 if TYPE_CHECKING:
     from coordinator.store.backends.etcd import grpc_transactions

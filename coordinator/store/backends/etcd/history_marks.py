@@ -18,11 +18,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store import port
 from coordinator.store.backends.etcd import gateway, keys, messages, transactions
 from coordinator.store.backends.raft import log
 from tiercast import errors
+from tiercast_core import effects
 
 WRITER_BYTES: Final = 6
 WRITERS: Final = 64  # number of most recent writers that are remembered

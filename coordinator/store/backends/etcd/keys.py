@@ -14,9 +14,9 @@ from typing import Final
 
 import msgspec
 
-from coordinator import names
 from coordinator.store import commands
 from tiercast import errors
+from tiercast_core import names
 
 FORMAT: Final = 1
 """The format number that is stored in the etcd key `<prefix>/guard` for feature levels up to `commands.RELEASED`.

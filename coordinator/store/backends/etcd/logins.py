@@ -13,9 +13,9 @@ Invariants:
 import asyncio
 from typing import Final
 
-from coordinator import effects
 from coordinator.store.backends.etcd import access, keys, members, messages, refusals
 from tiercast import errors
+from tiercast_core import effects
 
 LOGIN_S: Final = 30.0  # the longest login at a member that responds to other requests
 CHECK_EVERY_S: Final = 0.2  # with etcd's default cost of hashing, a login usually ends before the first check

@@ -20,12 +20,12 @@ from typing import Final, TypeVar, cast
 import aiohttp
 import msgspec
 
-from coordinator import effects
 from coordinator.store.backends import silence
 from coordinator.store.backends.etcd import access, broken_connections, messages, refusals
-from coordinator.trust import tls
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects
+from tiercast_core.trust import tls
 
 LOOKED_S: Final = 1.0  # callers that check a member within this time share one result
 STEADY_REQUESTS: Final = 16  # further concurrent requests use the connections for bursts

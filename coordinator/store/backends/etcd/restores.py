@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store import port
 from coordinator.store.backends.etcd import administration, gateway, history_marks, keys, messages, transactions
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects
 
 FILE: Final = "etcd-mark"
 FLUSH_S: Final = 2.0  # a stalled disk must not keep the coordinator from stopping

@@ -19,10 +19,10 @@ import operator
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
-from coordinator import effects
 from coordinator.store import deletions, history, port
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects
 
 
 class _Change(NamedTuple):

@@ -19,7 +19,6 @@ from typing import Final, Protocol, Self, TypeVar
 
 import msgspec
 
-from coordinator import effects, names
 from coordinator.store import commands, mvcc, port
 from coordinator.store.backends.etcd import (
     access,
@@ -47,6 +46,7 @@ from coordinator.store.backends.etcd import (
 from coordinator.store.backends.raft.disk import snapshot
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects, names
 
 R = TypeVar("R")
 

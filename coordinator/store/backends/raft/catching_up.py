@@ -13,10 +13,10 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal
 from tiercast import errors
+from tiercast_core import effects
 
 MARK: Final = "catching-up"
 RETRY_S: Final = 0.25

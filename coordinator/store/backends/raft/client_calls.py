@@ -13,12 +13,12 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store import commands, mvcc
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import forwarding, member, pending
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects
 
 QUORUM_S: Final = 2.0  # how long a caller waits for a leader before it gets NoQuorumError
 # How long to retry for an unknown outcome: enough for a leader failure and two elections.

@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from coordinator import effects
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import comparison, member, messages
+from tiercast_core import effects
 
 PAUSE_S: Final = 0.002  # after each step of about a millisecond, so that requests get most of the processor
 

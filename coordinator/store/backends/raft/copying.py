@@ -17,11 +17,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import names
 from coordinator.store import commands, image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
 from tiercast import errors
+from tiercast_core import names
 
 BATCH_BYTES: Final = 1024 * 1024
 BATCH_ENTRIES: Final = 1024

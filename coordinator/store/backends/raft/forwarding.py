@@ -12,7 +12,6 @@ import contextlib
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from coordinator import effects
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
     catching_up,
@@ -25,6 +24,7 @@ from coordinator.store.backends.raft import (
     transport,
 )
 from tiercast import errors
+from tiercast_core import effects
 
 MAX_PENDING_REQUESTS: Final = (
     1024  # limit on pending requests from other members; the sender retries any that are declined

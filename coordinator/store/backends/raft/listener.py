@@ -19,9 +19,9 @@ from collections.abc import Callable
 from typing import Final
 
 from coordinator.store.backends import silence
-from coordinator.support import connection_errors, dns_names, tcp
-from coordinator.trust import connection_limit
 from tiercast.common import limits
+from tiercast_core.support import connection_errors, dns_names, tcp
+from tiercast_core.trust import connection_limit
 
 MAX_HANDSHAKES: Final = 64  # enough for a few attempts by each of four other members, and for unknown peers
 

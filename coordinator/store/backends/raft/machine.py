@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store import commands, leases, mvcc
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import feature_levels, log, messages, pending
 from coordinator.store.backends.raft.disk import recovery
+from tiercast_core import effects
 
 SMALL_TXN_OPERATIONS: Final = 8  # enough for a put together with the records that the coordinator adds to it
 MIN_SHARED_BYTES: Final = 4096  # per operation; below this average, a decoded command saves too little memory

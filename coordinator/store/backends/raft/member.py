@@ -21,7 +21,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from coordinator import effects
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import (
     announcements,
@@ -42,9 +41,10 @@ from coordinator.store.backends.raft import (
     proposal_queue,
 )
 from coordinator.store.backends.raft.disk import compaction, files, recovery, snapshot, transfer
-from coordinator.support import disk_thread
 from tiercast import errors
 from tiercast.common import redaction, wording
+from tiercast_core import effects
+from tiercast_core.support import disk_thread
 
 SNAPSHOT_BYTES: Final = 32 * 1024 * 1024
 # The log keeps a second copy of small values in memory, so it may reach only this fraction of the state. What it

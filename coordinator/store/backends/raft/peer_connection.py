@@ -18,9 +18,9 @@ from typing import Final, Protocol, cast
 import msgspec
 
 from coordinator.store.backends.raft import messages
-from coordinator.support import connection_errors
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core.support import connection_errors
 
 FRAGMENT_BYTES: Final = 256 * 1024
 MESSAGE_BYTES: Final = (

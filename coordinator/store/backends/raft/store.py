@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Self
 
-from coordinator import effects, names
 from coordinator.store import commands, membership, mvcc, port, watch
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import (
@@ -30,9 +29,10 @@ from coordinator.store.backends.raft import (
     transport,
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
-from coordinator.support import new_file
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects, names
+from tiercast_core.support import new_file
 
 
 class RaftStore:

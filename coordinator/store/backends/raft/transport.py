@@ -27,13 +27,13 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import comparison, listener, messages, peer_connection
-from coordinator.support import connection_errors, dns_names, tcp
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.support import connection_errors, dns_names, tcp
 
 PROTOCOL: Final = 1
 # Above this backlog, the connection is closed, because the peer is too far behind to catch up.

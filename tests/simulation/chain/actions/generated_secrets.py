@@ -1,7 +1,7 @@
 """The operator rotates the passwords of all branches at once, and lets the coordinator generate a secret."""
 
-from coordinator.trust import secret_values
 from tests.simulation.chain import document, registry
+from tiercast_core.trust import secret_values
 
 
 def _generate(number):

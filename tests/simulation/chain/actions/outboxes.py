@@ -7,11 +7,11 @@ import shutil
 
 import msgspec
 
-from coordinator.cli.commands.keys import kv_lock, kv_outbox, watchdog
 from tests.simulation.chain import registry
 from tests.simulation.chain.promises import outboxes
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
+from tiercast_cli.keys import kv_lock, kv_outbox, watchdog
 
 TILLS = "tills"
 BOOKING_S, CONSUMER_S = 0.2, 60.0

@@ -7,12 +7,12 @@ hints reaches a complete cluster that has every acknowledged key.
 import functools
 import re
 
-from coordinator.host import logs
-from coordinator.mic.members import prepare
+from coordinator.servers.members import prepare
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import changes
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
+from tiercast_core.host import logs
 
 MOMENTS = ("beginning", "middle", "end")
 FAULTS = ("pause", "loss")

@@ -1,9 +1,9 @@
 """The operator lets a program read at the etcd ports of a site's relays, and later revokes the program's token."""
 
-from coordinator.hop.keys import journal
-from coordinator.propagation.keys import records
-from coordinator.runtime.relay import relay_keys
+from coordinator.ic import relay_keys
 from tests.simulation.chain import registry
+from tiercast_core.hop.keys import journal
+from tiercast_core.propagation.keys import records
 
 
 @registry.action(needs=lambda draw: draw.chain.keys, site=registry.site)

@@ -5,11 +5,11 @@ import json
 import pathlib
 import signal
 
-from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tests.simulation.chain import records, registry
 from tests.simulation.linux import versions
 from tests.simulation.linux.kernel import KERNEL
+from tiercast_core.propagation.protocol import messages
 
 OPTIONS = ("", "--by site", "--stages 1,50%,rest", "--now", "--window 22:00-05:00", "--replace")
 

@@ -6,10 +6,10 @@ import pytest
 from aiohttp import test_utils
 
 from coordinator.api.http import pages, server, session
-from coordinator.host import metrics
 from tests.support import fake_mic, mic_world
 from tiercast.api import base
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 TOKEN = "tca_0123456789ab_" + "5" * 64
 STATUS = "/api/admin/v1/cfg/status"

@@ -13,7 +13,7 @@ from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.mic import dispatch
-from coordinator.mic.request import context
+from coordinator.request import context
 from tests.support import fake_mic
 from tiercast import errors
 from tiercast.api import base, routes, views

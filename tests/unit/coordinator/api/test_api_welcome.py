@@ -4,10 +4,10 @@ import pytest
 from aiohttp import test_utils, web
 
 from coordinator.api.http import index_page, server
-from coordinator.host import metrics
 from tests.support import fake_mic
 from tiercast.api import routes
 from tiercast.common import clock
+from tiercast_core.host import metrics
 
 
 def test_it_names_every_path_that_is_open_and_fits_on_a_terminal() -> None:

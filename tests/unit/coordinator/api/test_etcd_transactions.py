@@ -6,11 +6,11 @@ import pytest
 from aetcd.rpc import rpc_pb2 as rpc
 
 from coordinator.api.etcd import refusals, service, transactions
-from coordinator.domains import accounts
+from coordinator.auth import accounts
+from coordinator.keyspace import write_lock
 from coordinator.mic import service as mic_service
-from coordinator.mic.keyspace import write_lock
-from coordinator.mic.request import context
-from coordinator.mic.state import keys
+from coordinator.request import context
+from coordinator.state import keys
 from coordinator.store import commands
 from tests.support import mic_world
 from tiercast import errors

@@ -7,13 +7,13 @@ import grpc
 import pytest
 from aetcd.rpc import rpc_pb2
 
-from coordinator import names
 from coordinator.api.etcd import forwarded_writes, listener, refusals
-from coordinator.hop import parent_requests
-from coordinator.propagation import operations
-from coordinator.propagation.keys import messages
-from coordinator.propagation.parent import requests
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.hop import parent_requests
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.keys import messages
+from tiercast_core.propagation.parent import requests
 
 pytestmark = pytest.mark.anyio
 PUT = next(row for row in listener.ROWS if row.method == "Put")

@@ -8,23 +8,23 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, ledger
-from coordinator.host import disk
-from coordinator.mic.request import context
-from coordinator.mic.servers import rotate_keys
-from coordinator.mic.state import keys
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import objects
+from coordinator.request import context
 from coordinator.runtime import authority_keys, server_state
 from coordinator.runtime import credentials as runtime_credentials
 from coordinator.runtime.store import member_setup
+from coordinator.servers import rotate_keys
+from coordinator.state import keys
 from coordinator.store import commands, membership, port
 from coordinator.store.backends.raft.disk import journal
-from coordinator.trust import authority, certificates, sealing, signing
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.hop import credentials, ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, certificates, sealing, signing
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")

@@ -5,7 +5,6 @@ import types
 import anyio
 import pytest
 
-from coordinator.host import disk
 from coordinator.runtime.store import copies, member_setup, next_group, receive
 from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
@@ -13,6 +12,7 @@ from coordinator.store.backends.raft.disk import files, journal
 from tests.support import conditions
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core.host import disk
 
 pytestmark = pytest.mark.anyio
 MEMBERS = tuple(membership.MemberId(f"t{n}", f"s{n}", f"127.0.0.{n}").member for n in (1, 2, 3))

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from coordinator.runtime.cluster import decision, exchange, member_list
-from coordinator.runtime.server_commands import empty_member
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.local.coordinator import empty_member
 
 SECRET = b"s" * 32
 HERE = "127.0.0.1"

@@ -10,15 +10,15 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.mic.state import keys, moves, records
 from coordinator.runtime.roles import mic, store_move
 from coordinator.runtime.store import early_member, next_group
+from coordinator.state import keys, moves, records
 from coordinator.store import commands, membership, mvcc, port
 from nodeagent.servershell.requests import store_orders
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
 
 pytestmark = pytest.mark.anyio
 

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 import trustme
 
-from coordinator.config import core_params
 from coordinator.runtime.roles import own_certificate
-from coordinator.trust import tls
+from tiercast_core.document import core_params
+from tiercast_core.trust import tls
 
 
 def shown(held, own, name):

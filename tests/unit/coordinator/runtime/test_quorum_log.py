@@ -4,8 +4,8 @@ import logging
 
 import pytest
 
-from coordinator.host import logs
 from coordinator.runtime.store import quorum_log
+from tiercast_core.host import logs
 
 
 class Clock:

@@ -6,24 +6,24 @@ import json
 import pytest
 from click import testing
 
-from coordinator import names
-from coordinator.config import initial_document
-from coordinator.hop import restore_guard
-from coordinator.host import backup_archive, disk
 from coordinator.mic import passing_on
-from coordinator.mic.state import bootstrap, keys
-from coordinator.propagation import coordinator_probe, mirror
-from coordinator.propagation.protocol import events, messages
 from coordinator.runtime import server_state
-from coordinator.runtime.server_commands import backup_export
 from coordinator.runtime.store import adoption, handover, isolated_copy, recovery
+from coordinator.state import bootstrap, keys
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
-from coordinator.trust import authority, signing, tokens
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import clock, settings
+from tiercast_cli.local.coordinator import backup_export
+from tiercast_core import names
+from tiercast_core.document import initial_document
+from tiercast_core.hop import restore_guard
+from tiercast_core.host import backup_archive, disk
+from tiercast_core.propagation import coordinator_probe, mirror
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.trust import authority, signing, tokens
 
 State = coordinator_probe.State
 CLUSTER = names.ClusterId("0123456789abcdef")

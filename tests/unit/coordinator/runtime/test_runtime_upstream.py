@@ -1,16 +1,16 @@
 """The link of those who only ask: every request ends, and nothing is sent to a parent that it need not know."""
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.hop import mic_client
-from coordinator.mic.state import bootstrap
-from coordinator.propagation import mirror
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime import server_state
+from coordinator.state import bootstrap
 from tests.support import mic_world
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.hop import mic_client
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, messages, objects
 
 LINK = names.LinkId(1)
 PARENT = events.Parent(mic_world.C1, "10.1.0.11", 7401)

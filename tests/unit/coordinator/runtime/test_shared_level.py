@@ -6,13 +6,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.mic.state import keys
-from coordinator.propagation.protocol import messages
 from coordinator.runtime.store import shared_level
+from coordinator.state import keys
 from coordinator.store import commands
 from tests.support import builders, mic_world
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.propagation.protocol import messages
 
 
 def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monkeypatch):

@@ -5,17 +5,17 @@ import types
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import model, networks
-from coordinator.mic.state import bootstrap, keys
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import objects, restarts
 from coordinator.runtime.store import adoption, fleet_query, recovery, recovery_summary
+from coordinator.state import bootstrap, keys
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
-from coordinator.trust import authority, certificates, sealing, signing
 from tests.support import builders, mic_world
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import model, networks
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import objects, restarts
+from tiercast_core.trust import authority, certificates, sealing, signing
 
 A, B = names.ServerId("id-a"), names.ServerId("id-b")
 

@@ -7,9 +7,6 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import document_pair
-from coordinator.hop import link
 from coordinator.mic import service
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
@@ -17,6 +14,9 @@ from tests.support import conditions, mic_world
 from tests.support.admin_endpoint_changes import apply_by, document
 from tiercast import errors
 from tiercast.api import base
+from tiercast_core import names
+from tiercast_core.document import document_pair
+from tiercast_core.hop import link
 
 pytestmark = pytest.mark.anyio
 

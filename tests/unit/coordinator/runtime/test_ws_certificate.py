@@ -5,16 +5,16 @@ from collections.abc import Sequence
 
 import pytest
 
-from coordinator import names, role
-from coordinator.hop import credentials, mic_client
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import messages
 from coordinator.runtime import server_state
 from coordinator.runtime.roles import ws_certificate
-from coordinator.trust import authority, certificates, signing
 from nodeagent.supervision import launcher
 from tests.support import mic_world
+from tiercast_core import names, role
+from tiercast_core.hop import credentials, mic_client
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import authority, certificates, signing
 
 pytestmark = pytest.mark.anyio
 ADDRESS = "10.1.0.11"

@@ -1,10 +1,10 @@
 """A running single-member store on a fake disk."""
 
-from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import member
 from coordinator.store.backends.raft.disk import journal, recovery
 from tests.support import store_disk, store_writer
+from tiercast_core import names
 
 CLUSTER = names.ClusterId("c1")
 

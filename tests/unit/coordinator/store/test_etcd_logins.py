@@ -7,10 +7,10 @@ import selectors
 
 import pytest
 
-from coordinator import names
 from coordinator.store.backends.etcd import access, gateway, keys, logins, members, messages, store
 from tests.support import store_disk
 from tiercast import errors
+from tiercast_core import names
 
 SLOW_S = 7.0
 QUORUM_S = 2.0

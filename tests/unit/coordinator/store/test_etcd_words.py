@@ -7,12 +7,12 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-from coordinator import names
-from coordinator.host import disk
 from coordinator.runtime.store import engine
 from coordinator.store import commands
 from coordinator.store.backends.etcd import access, keys, large_values, messages, refusals, transactions
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.host import disk
 
 OURS = transactions.DataLocation("/p", "root", 7)
 GROUP = bytes(large_values.GROUP_BYTES)

@@ -1,10 +1,10 @@
 """The chunks of a snapshot that are in flight together."""
 
-from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import leadership, log, messages
 from coordinator.store.backends.raft.disk import snapshot, transfer
 from tests.support import store_disk
+from tiercast_core import names
 
 CHUNK_BYTES = 1000
 END = log.Position(9, 1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.mic.state import takeover
+from coordinator.state import takeover
 from coordinator.store import commands, image, mvcc, port, tree
 from coordinator.store.backends.raft import comparison
 

@@ -5,7 +5,6 @@ from typing import cast
 
 import pytest
 
-from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
     client_calls,
@@ -19,6 +18,7 @@ from coordinator.store.backends.raft import (
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
 from tests.support import conditions, store_disk, store_writer
 from tiercast.common import limits
+from tiercast_core import names
 
 pytestmark = pytest.mark.anyio
 CLUSTER = names.ClusterId("c1")

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, records, recovery, snapshot
 from tests.support import store_disk
 from tiercast import errors
+from tiercast_core import names
 
 CLUSTER = names.ClusterId("c1")
 IDENTITY = journal.Identity(CLUSTER, "m1", ("m1",))

@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from coordinator import names
 from coordinator.store import mvcc, port
 from coordinator.store.backends.raft import commit_notes, core, log, lost_commits, messages
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import store_disk
 from tests.unit.coordinator.store.raft_scenario import ONE, THREE, TWO, append, entries, leader, member, receive, sent
+from tiercast_core import names
 
 
 def test_committed_entry_is_not_truncated_for_a_leader_that_lacks_it() -> None:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from coordinator import names
 from coordinator.store import commands, mvcc
 from coordinator.store.backends import raft
 from coordinator.store.backends.raft import log, machine, member, pending
@@ -16,6 +15,7 @@ from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import conditions, store_disk, store_writer
 from tests.unit.coordinator.store.running_member import CLUSTER, Running, put
 from tiercast import errors
+from tiercast_core import names
 
 pytestmark = pytest.mark.anyio
 

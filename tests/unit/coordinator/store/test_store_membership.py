@@ -3,11 +3,11 @@
 import anyio
 import pytest
 
-from coordinator import names
-from coordinator.mic.config import plan
+from coordinator.releases.revisions import plan
 from coordinator.store import membership, port
 from tests.support import mic_world
 from tiercast import errors
+from tiercast_core import names
 
 
 def test_member_id_contains_the_server_and_address() -> None:

@@ -5,12 +5,12 @@ import os
 
 import pytest
 
-from coordinator import names
 from coordinator.store import commands
 from coordinator.store.backends.raft import disk_space, log, messages
 from coordinator.store.backends.raft.disk import files, journal
 from tests.support import store_disk
 from tiercast import errors
+from tiercast_core import names
 
 GROUP = journal.Identity(names.ClusterId("c1"), "m1", ("m1", "m2", "m3"))
 

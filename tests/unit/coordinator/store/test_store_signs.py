@@ -7,13 +7,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.propagation import store_signs
-from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import port
-from coordinator.trust import authority, signing
 from tests.support import mic_world
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.propagation import store_signs
+from tiercast_core.propagation.protocol import events, messages, objects
+from tiercast_core.trust import authority, signing
 
 AUTHORITY = authority.create_authority(names.ClusterId("acme"), 1_700_000_000.0)
 KEYRING = signing.Keyring.from_trusted_bundle(AUTHORITY.initial_trust_bundle(), names.ClusterId("acme"))

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from coordinator import names, role
 from nodeagent.basedrole import acks, events, lifecycle
+from tiercast_core import names, role
 
 ONE, TWO = names.RoleName("one"), names.RoleName("two")
 HEALTHY = role.Report(role.Health.HEALTHY)

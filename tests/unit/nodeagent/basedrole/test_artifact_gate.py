@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events
 from nodeagent.roles import process_type
 from nodeagent.servershell import acks
 from nodeagent.servershell import events as agent_events
 from tests.support.artifact_worker import NEW, OLD, SHOP, Worker, configured
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import messages
 
 STARTED = (events.RoleStarted(SHOP), events.HealthReported(SHOP, role.Report(role.Health.HEALTHY)))
 

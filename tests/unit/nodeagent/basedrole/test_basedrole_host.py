@@ -5,11 +5,11 @@ from typing import Any, cast
 import anyio
 import pytest
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, host
 from tests.support import conditions
 from tiercast.common import clock
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.anyio
 PATIENCE_S = 20.0

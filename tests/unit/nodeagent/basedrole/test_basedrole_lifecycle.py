@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from coordinator import role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events, role_state
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, TWO, Node, configured, view, wanted
 from tiercast.common import limits
+from tiercast_core import role
+from tiercast_core.propagation.protocol import messages
 
 
 def test_a_role_is_accepted_then_applied_then_ready() -> None:

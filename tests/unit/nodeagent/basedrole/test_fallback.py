@@ -5,11 +5,11 @@ needs a lease.
 import msgspec
 import pytest
 
-from coordinator import role
-from coordinator.config import references
 from nodeagent.basedrole import events
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, view, wanted
 from tiercast.common import limits
+from tiercast_core import role
+from tiercast_core.document import references
 
 FAILED = role.Report(role.Health.FAILED, "crash_loop")
 

@@ -5,13 +5,13 @@ import types
 import msgspec
 import pytest
 
-from coordinator import role
 from nodeagent.basedrole import events
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import finished
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, configured, wanted
 from tiercast.common import limits, settings
+from tiercast_core import role
 
 EXITED = role.Report(role.Health.PROGRESSING, "exited")
 

@@ -1,9 +1,9 @@
 """How a worker process classifies the time in which a role does not serve."""
 
-from coordinator import role
-from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import events, outage
 from tests.unit.nodeagent.basedrole.node_scenario import HEALTHY, ONE, Node, configured, wanted
+from tiercast_core import role
+from tiercast_core.propagation.protocol import messages
 
 NOT_READY = role.Report(role.Health.PROGRESSING, "not_ready")
 STARTED = events.RoleStarted(ONE, patience_s=300)

@@ -1,10 +1,10 @@
 """A role whose new secret has not arrived keeps its old one, and says what it is waiting for."""
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
-from coordinator.trust import secret_values
 from nodeagent.basedrole import events, role_state, start_gate
 from nodeagent.supervision import secret_cache
+from tiercast_core import names, role
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.trust import secret_values
 
 
 def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_path):

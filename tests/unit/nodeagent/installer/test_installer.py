@@ -8,13 +8,13 @@ import subprocess
 
 import pytest
 
-from coordinator.artifacts import archives, content, manifest, release, store
-from coordinator.support import syscalls
 from distribution import archive, interpreter, pins, wheels
 from nodeagent.installer import launcher
 from nodeagent.servershell.upgrades import installation
 from tests.support import release_builds, small_releases
 from tiercast import errors
+from tiercast_core.artifacts import archives, content, manifest, release, store
+from tiercast_core.support import syscalls
 
 ENDS_PROBATION = 'STATE.write_text(json.dumps({"current": VERSION})); print(VERSION)'
 
@@ -31,7 +31,7 @@ def test_an_archive_installs_and_repairs_itself_and_stays_the_same_artifact(tmp_
     monkeypatch.setattr(syscalls, "syncfs", lambda _path: None)
     path, prefix = small_releases.packed(tmp_path, "1.0"), tmp_path / "opt"
     assert install(path, prefix).returncode == 0
-    next(prefix.glob("versions/1.0/release/lib/any/coordinator/cli/start.py")).unlink()
+    next(prefix.glob("versions/1.0/release/lib/any/tiercast_cli/start.py")).unlink()
     assert install(path, prefix).returncode == 0
     assert run(prefix / "bin" / "tiercast", "version").stdout == "1.0\n"
     (scratch := tmp_path / "scratch").mkdir()
@@ -115,7 +115,7 @@ def add_role_type(prefix, version):
     (about / "METADATA").write_text("Name: tills\nVersion: 1\n")
     (about / "entry_points.txt").write_text("[nodeagent.roles]\ntill = tills:Till\n")
     (about.parent / "tills.py").write_text(
-        "from coordinator.cli import start\n"
+        "from tiercast_cli import start\n"
         f"class Till:\n def load(): assert start.VERSION == {version!r}, 'it needs {version}'\n"
     )
 

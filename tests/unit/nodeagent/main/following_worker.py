@@ -4,14 +4,14 @@ import pathlib
 from collections.abc import Iterator
 from typing import Any
 
-from coordinator import names
-from coordinator.config import expansion, model, topology
 from nodeagent.basedrole import events
 from nodeagent.main import node
 from nodeagent.supervision import spec
 from tests.security import cluster
 from tests.support import builders, conditions
 from tests.support.redis_pair import document
+from tiercast_core import names
+from tiercast_core.document import expansion, model, topology
 
 SERVER = names.ServerName("c1")
 

@@ -12,12 +12,13 @@ import shutil
 import pytest
 from click import testing
 
-from coordinator.host import lock
-from coordinator.trust import authority, join_lines
-from nodeagent.main import install_service, join_commands, join_server, systemd_unit
+from nodeagent.main import install_service, join_server, systemd_unit
 from tests.unit.nodeagent.main.systemd_world import World
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.local.agent import join_commands
+from tiercast_core.host import lock
+from tiercast_core.trust import authority, join_lines
 
 
 @pytest.fixture

@@ -7,15 +7,15 @@ from collections.abc import Callable
 
 import pytest
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.propagation.protocol import join_messages, objects
-from coordinator.runtime.server_commands import key_backup
-from coordinator.trust import authority, certificates, join_lines, passphrases, signing
 from nodeagent.main import join_client, join_server
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.local.coordinator import key_backup
+from tiercast_core import names
+from tiercast_core.host import disk
+from tiercast_core.propagation.protocol import join_messages, objects
+from tiercast_core.trust import authority, certificates, join_lines, passphrases, signing
 
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")

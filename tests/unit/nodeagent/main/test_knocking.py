@@ -6,11 +6,11 @@ import threading
 
 import pytest
 
-from coordinator.hop import streams
-from coordinator.trust import tls
 from nodeagent.main import join_client
 from tests.security import cluster
 from tiercast import errors
+from tiercast_core.hop import streams
+from tiercast_core.trust import tls
 
 
 def _closes_within_its_first_word(listener: socket.socket) -> None:

@@ -12,14 +12,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.propagation.parent import authorization, requests
-from coordinator.propagation.protocol import join_messages
-from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client, join_server, leave_system, run_server
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.host import disk
+from tiercast_core.propagation.parent import authorization, requests
+from tiercast_core.propagation.protocol import join_messages
+from tiercast_core.trust import authority, join_lines
 
 WALL = 1_700_000_000.0
 CLUSTER = names.ClusterId("acme")

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.propagation import bundles
-from coordinator.propagation.protocol import messages, server_status
-from nodeagent.main import import_bundle, role_commands
 from tiercast import errors
+from tiercast_cli.local.agent import import_bundle, role_commands
+from tiercast_core import names
+from tiercast_core.propagation import bundles
+from tiercast_core.propagation.protocol import messages, server_status
 
 WAITING = "waiting for its secrets from the coordinator"
 

@@ -5,11 +5,12 @@ import os
 import pytest
 from click import testing
 
-from coordinator.artifacts import release
 from nodeagent.installer import install
-from nodeagent.main import install_service, purge, service_commands
+from nodeagent.main import install_service, purge
 from tests.unit.nodeagent.main import systemd_world
 from tiercast import errors
+from tiercast_cli.local.agent import service_commands
+from tiercast_core.artifacts import release
 
 DATA = ("state/shop/orders.db", "outbox/0a/entries", "logs/shop.log")
 OWN = ("identity/server.pem", "ledger/head", "secrets/db", "machine.json", "releases/1/app", "lock")

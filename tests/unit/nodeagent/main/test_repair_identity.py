@@ -4,15 +4,15 @@ import pathlib
 
 import pytest
 
-from coordinator import names
-from coordinator.hop import ledger
-from coordinator.host import disk
-from coordinator.propagation.protocol import objects
-from coordinator.trust import authority
 from nodeagent.main import repair_identity, run_server
 from nodeagent.servershell import shell
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.hop import ledger
+from tiercast_core.host import disk
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority
 
 CLUSTER, SERVER, WALL = names.ClusterId("acme"), names.ServerId("id-a1"), 1_700_000_000.0
 FILES = (authority.TRUST_FILE, authority.ADMISSION_FILE, authority.JOINED_FILE)

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from coordinator import names
-from coordinator.host import disk, event_loop
-from coordinator.trust import authority, certificates
 from nodeagent.main import disk_space, repair_identity, run_server
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.host import disk, event_loop
+from tiercast_core.trust import authority, certificates
 
 WALL = 1_790_000_000.0
 DAY = 86_400.0

@@ -15,14 +15,14 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from coordinator import effects, role
-from coordinator.config import standby
-from coordinator.host import procfs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured, data_watch, mode_tracker
 from nodeagent.supervision import active_state, data_files, instance_data, memory_directory
 from nodeagent.supervision.active_state import Mode, ModeGrant
 from tests.support import conditions
+from tiercast_core import effects, role
+from tiercast_core.document import standby
+from tiercast_core.host import procfs
 
 pytestmark = pytest.mark.anyio
 PARAMS = process_params.ProcessParams(

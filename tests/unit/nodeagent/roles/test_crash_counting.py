@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from coordinator import effects, role
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import readiness
 from nodeagent.supervision import machine
+from tiercast_core import effects, role
 
 
 def crash_loops(run_s, status):

@@ -4,10 +4,10 @@ import types
 
 import pytest
 
-from coordinator import role
 from nodeagent import testing
 from nodeagent.roles import process_params, process_type
 from nodeagent.roles.programs import own_address
+from tiercast_core import role
 
 pytestmark = pytest.mark.anyio
 

@@ -8,11 +8,11 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import effects
-from coordinator.host import procfs, ticks
 from nodeagent.roles.programs import captured, probe_starter
 from nodeagent.supervision import launcher
 from tests.support import conditions
+from tiercast_core import effects
+from tiercast_core.host import procfs, ticks
 
 pytestmark = pytest.mark.anyio
 PATIENCE_S = 60.0

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator.host import role_types
 from nodeagent.roles import durations, greeter_params, greeter_type, process, process_params, process_type
+from tiercast_core.host import role_types
 
 
 def params(**given: Any) -> process_params.ProcessParams:

@@ -6,12 +6,12 @@ import pathlib
 import pytest
 from hypothesis import given, strategies
 
-from coordinator import role
-from coordinator.support import masking
 from nodeagent import testing
 from nodeagent.roles import process_type
 from nodeagent.supervision import memory_directory
 from tests.support import source_documents
+from tiercast_core import role
+from tiercast_core.support import masking
 
 VALUE = b"first-\xff-{role}-{secret:db}"
 COPY = "cat {secret:db} {files}/app.conf > seen.new; mv seen.new seen"

@@ -4,16 +4,16 @@ import itertools
 
 import msgspec
 
-from coordinator import effects, names
-from coordinator.config import model
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.protocol import by_application, messages, objects, restarts
-from coordinator.propagation.protocol import events as protocol_events
-from coordinator.propagation.transfer import encoding
 from nodeagent.basedrole import acks, follower
 from nodeagent.servershell import core, events
 from tests.security import cluster
+from tiercast_core import effects, names
+from tiercast_core.document import model
+from tiercast_core.propagation import mirror, signed_revision
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.protocol import by_application, messages, objects, restarts
+from tiercast_core.propagation.protocol import events as protocol_events
+from tiercast_core.propagation.transfer import encoding
 
 WINDOW = "01:00-02:00"
 CLOSED, OPEN = 12 * 3600.0, 1.5 * 3600.0

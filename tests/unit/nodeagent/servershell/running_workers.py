@@ -1,10 +1,10 @@
 """The identities of worker processes, and a server on which all of them run."""
 
-from coordinator import effects, names
-from coordinator.config import expansion, topology
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
 from tests.support import builders
+from tiercast_core import effects, names
+from tiercast_core.document import expansion, topology
 
 NAME = names.ServerName("n1")
 RUNS = effects.ProcessId(7, 1, "boot")

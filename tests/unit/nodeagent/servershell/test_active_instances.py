@@ -6,10 +6,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import effects, names
-from coordinator.host import procfs
-from coordinator.propagation.failover import voting
-from coordinator.propagation.protocol import activity, orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
@@ -17,6 +13,10 @@ from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Mode, ModeGrant, State
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import effects, names
+from tiercast_core.host import procfs
+from tiercast_core.propagation.failover import voting
+from tiercast_core.propagation.protocol import activity, orders
 
 REDIS, NODE, ID = names.RoleName("redis1"), names.NodeName("redis1@10.2.0.11"), names.ServerId("id")
 WORKER = active_roles.WorkerSummary(NODE, (REDIS,), stopped=False)

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from coordinator.config import applications, expansion, model
 from nodeagent.servershell.restarts import calls
 from tests.unit.nodeagent.servershell import application_server
+from tiercast_core.document import applications, expansion, model
 
 
 def position(application, *ports, change_first=lambda _plain: None):

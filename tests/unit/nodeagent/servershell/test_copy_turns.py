@@ -5,10 +5,10 @@ import collections
 import msgspec
 import pytest
 
-from coordinator.config import model
-from coordinator.propagation.protocol import events, messages, objects
 from nodeagent.basedrole import acks, follower
 from tests.unit.nodeagent.servershell import application_server
+from tiercast_core.document import model
+from tiercast_core.propagation.protocol import events, messages, objects
 
 COPIES = ("shop-1", "shop-2", "shop-3")
 

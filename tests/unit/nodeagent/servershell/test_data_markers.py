@@ -7,12 +7,12 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from coordinator.config import standby
-from coordinator.propagation.failover import copies, records
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state, data_files, instance_data
 from nodeagent.supervision.active_state import Mode
 from tiercast.common import settings
+from tiercast_core.document import standby
+from tiercast_core.propagation.failover import copies, records
 
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")
 UNMARKED = records.Record("group:g", holder=R1, fence=1, started=True)

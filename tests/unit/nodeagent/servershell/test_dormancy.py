@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from coordinator import effects, names
-from coordinator.config import expansion, topology
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
+from tiercast_core import effects, names
+from tiercast_core.document import expansion, topology
+from tiercast_core.propagation.protocol import messages
 
 NAME = names.NodeName("backup@10.0.0.1")
 PROCESS = effects.ProcessId(7, 7, "boot")

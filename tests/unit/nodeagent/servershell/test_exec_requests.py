@@ -11,15 +11,15 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from coordinator.config import exec_policy
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import exec_orders, orders
 from nodeagent.servershell.requests import exec_requests, exec_stream
 from nodeagent.supervision import launcher
 from tests.support import conditions
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import clock, limits, settings
+from tiercast_core.document import exec_policy
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import exec_orders, orders
 
 pytestmark = pytest.mark.anyio
 HEAD = ("id", 1, orders.CommandSequenceNumber())

@@ -7,14 +7,15 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.host import procfs, program_problems
-from coordinator.propagation.keys import reader_table
 from nodeagent.servershell.local import local_readers
 from nodeagent.supervision import exits
 from tests.support import local_agent, mic_world
 from tiercast import errors
 from tiercast.api import program_messages, readers
 from tiercast.common import limits
+from tiercast_core.host import procfs
+from tiercast_core.propagation.keys import reader_table
+from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.anyio
 OWNER, USER = local_readers.Sender(os.getpid(), 0, True), local_readers.Sender(os.getpid(), 1234, False)

@@ -8,13 +8,13 @@ import shutil
 import click
 import pytest
 
-from coordinator.host import error_count
-from nodeagent.main import clean
 from nodeagent.roles.programs import program_files
 from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.workers import node_folder
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.local.agent import clean
+from tiercast_core.host import error_count
 
 NODE = "redis@10.0.0.1"
 

@@ -4,11 +4,11 @@ only.
 
 import msgspec
 
-from coordinator import effects, names, program
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
 from tests.unit.nodeagent.servershell import running_workers
+from tiercast_core import effects, names, program
+from tiercast_core.propagation.protocol import messages
 
 NOW = effects.ProcessId(8, 2, "boot")
 OLD = messages.AckState(

@@ -7,12 +7,12 @@ import shutil
 import anyio
 import pytest
 
-from coordinator.host import disk
-from coordinator.propagation.outbox import messages, receiving, records
 from nodeagent.servershell.outbox import log, spool
 from tests.support import mic_world
 from tiercast import errors
 from tiercast.common import limits
+from tiercast_core.host import disk
+from tiercast_core.propagation.outbox import messages, receiving, records
 
 SALES, LOGS = "/kv/sales/{server}/", "/kv/logs/{server}/"
 

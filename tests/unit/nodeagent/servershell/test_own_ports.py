@@ -7,10 +7,10 @@ import subprocess
 import msgspec
 import pytest
 
-from coordinator.config import expansion, model
-from coordinator.host import process_tree, procfs, role_types
 from nodeagent.servershell.checks import prepare_check
 from nodeagent.supervision import orphans
+from tiercast_core.document import expansion, model
+from tiercast_core.host import process_tree, procfs, role_types
 
 
 def placed(**params):

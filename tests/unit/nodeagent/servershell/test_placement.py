@@ -2,10 +2,10 @@
 
 import pytest
 
-from coordinator import names
-from coordinator.config import expansion, initial_document
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell import placement
+from tiercast_core import names
+from tiercast_core.document import expansion, initial_document
+from tiercast_core.propagation.protocol import objects
 
 C1 = names.ServerName("c1")
 

@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import expansion, model
 from nodeagent.roles import greeter_type, process_type
 from nodeagent.servershell.checks import prepare_check
+from tiercast_core import names
+from tiercast_core.document import expansion, model
 
 SERVER = names.ServerName("n1")
 CATALOGUE = {kind.name: kind for kind in (process_type.TYPE, greeter_type.TYPE)}

@@ -5,10 +5,10 @@ import types
 import anyio
 import pytest
 
-from coordinator import names
-from coordinator.host import machine_record
 from nodeagent.servershell import probation
 from tiercast.common import clock
+from tiercast_core import names
+from tiercast_core.host import machine_record
 
 SERVER = names.ServerId("s1")
 

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from coordinator.config import expansion
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import restarts
 from nodeagent.servershell.restarts import deferral, planning, rotation
 from tests.support import branches
+from tiercast_core.document import expansion
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import restarts
 
 OLD, NEW = (f"{number}-{'a' * 32}" for number in (1, 2))
 NOON, NIGHT = 12 * 3600.0, 23 * 3600.0

@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from coordinator.config import model
-from coordinator.propagation import operations
-from coordinator.propagation.protocol import messages, restarts
 from nodeagent.servershell import own_report
 from nodeagent.servershell.restarts import peer_replicas
 from tests.unit.nodeagent.servershell.application_server import CLOSED, OPEN, Server, document, owed
+from tiercast_core.document import model
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.protocol import messages, restarts
 
 SWAPPED = {"shop": 9001, "signs": 9000}
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from coordinator import names
-from coordinator.host import disk
-from coordinator.propagation import store_signs
-from coordinator.propagation.protocol import objects
-from coordinator.trust import authority, signing
 from nodeagent.servershell import saved_heartbeats
+from tiercast_core import names
+from tiercast_core.host import disk
+from tiercast_core.propagation import store_signs
+from tiercast_core.propagation.protocol import objects
+from tiercast_core.trust import authority, signing
 
 pytestmark = pytest.mark.anyio
 AUTHORITY = authority.create_authority(names.ClusterId("acme"), 1_700_000_000.0)

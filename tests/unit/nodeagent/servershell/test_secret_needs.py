@@ -1,7 +1,7 @@
 """Which secrets a server fetches and deletes."""
 
-from coordinator.config import secret_references
 from nodeagent.servershell.downloads import secret_needs
+from tiercast_core.document import secret_references
 
 FIRST, SECOND = (secret_references.Reference(name, f"1-{name * 32}") for name in "ab")
 BOTH = frozenset({FIRST, SECOND})

@@ -1,8 +1,8 @@
 """A server keeps the items of a staged release while the release's next document is in transit."""
 
-from coordinator.config import artifact_references
-from coordinator.propagation import needs
 from nodeagent.servershell.downloads import server_needs
+from tiercast_core.document import artifact_references
+from tiercast_core.propagation import needs
 
 STAGED, RENUMBERED = ("staged", "n1"), ("renumbered", "n1")
 RELEASE = needs.ArtifactsAndSecrets({"shop": (artifact_references.Reference("shop/2", "d2"),)})

@@ -2,12 +2,12 @@
 
 import pytest
 
-from coordinator import effects, names, role
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
 from tests.unit.nodeagent.servershell import running_workers
+from tiercast_core import effects, names, role
+from tiercast_core.propagation.protocol import messages
 
 VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")

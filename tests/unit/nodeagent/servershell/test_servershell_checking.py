@@ -5,13 +5,13 @@ from typing import cast
 
 import pytest
 
-from coordinator import names
-from coordinator.config import expansion
-from coordinator.propagation.child import prepared_body
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell import shell
 from nodeagent.servershell.checks import prepare_check, prepared_checks, rehearsal
 from tests.support import two_teams
+from tiercast_core import names
+from tiercast_core.document import expansion
+from tiercast_core.propagation.child import prepared_body
+from tiercast_core.propagation.protocol import objects
 
 pytestmark = pytest.mark.anyio
 FIRST = objects.RevisionPointer(1, names.Digest("1" * 64), 5)

@@ -5,12 +5,12 @@ import datetime as dt
 import pytest
 from msgspec.structs import replace
 
-from coordinator.config import expansion, replica_sets
-from coordinator.propagation import restart_gate
-from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import objects
 from nodeagent.servershell.restarts import deferral, planning
 from tests.support import branches
+from tiercast_core.document import expansion, replica_sets
+from tiercast_core.propagation import restart_gate
+from tiercast_core.propagation.parent import restart_permits
+from tiercast_core.propagation.protocol import objects
 
 NIGHTLY = planning.Schedule(5, "22:00-05:00", "Europe/Berlin")
 

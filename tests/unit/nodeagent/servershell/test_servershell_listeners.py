@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from coordinator import names
-from coordinator.config import expansion
-from coordinator.propagation.protocol import events
 from nodeagent.servershell import events as shell_events
 from nodeagent.servershell import listeners
 from tests.security import cluster
 from tests.support import builders, conditions
 from tiercast import errors
+from tiercast_core import names
+from tiercast_core.document import expansion
+from tiercast_core.propagation.protocol import events
 
 pytestmark = pytest.mark.anyio
 PATIENCE_S = 20.0

@@ -6,13 +6,6 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import effects, names
-from coordinator.config import model
-from coordinator.propagation import operations
-from coordinator.propagation.child import subscriber
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, messages
-from coordinator.propagation.transfer import encoding
 from nodeagent.basedrole import events as role_events
 from nodeagent.basedrole import follower
 from nodeagent.main import node
@@ -23,6 +16,13 @@ from tests.security import cluster
 from tests.support import feature_rows
 from tests.unit.nodeagent.servershell.running_workers import LINK, PROCESS
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.document import model
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.child import subscriber
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, messages
+from tiercast_core.propagation.transfer import encoding
 
 
 @pytest.fixture(scope="module")

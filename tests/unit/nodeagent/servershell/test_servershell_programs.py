@@ -8,13 +8,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.propagation import operations
 from nodeagent.servershell.requests import programs
 from nodeagent.servershell.workers import node
 from nodeagent.supervision import exits, log_writer
 from tiercast.api import program_messages
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.propagation import operations
 
 pytestmark = pytest.mark.anyio
 NODE = names.NodeName("dc1+web1@10.0.0.1")

@@ -9,19 +9,19 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.hop import credentials, driver
-from coordinator.host import disk
-from coordinator.propagation import mirror
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import events, join_messages, messages, objects
-from coordinator.trust import authority, certificate_renewal, certificates, signing
 from nodeagent.servershell import certificate_renewal as servershell_certificate_renewal
 from nodeagent.servershell import core
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 from tests.support import mic_world
 from tiercast.common import settings
+from tiercast_core import names
+from tiercast_core.hop import credentials, driver
+from tiercast_core.host import disk
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.parent import requests
+from tiercast_core.propagation.protocol import events, join_messages, messages, objects
+from tiercast_core.trust import authority, certificate_renewal, certificates, signing
 
 pytestmark = pytest.mark.anyio
 DAY_S = 86_400.0

@@ -3,14 +3,14 @@
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.hop import ledger
-from coordinator.propagation import mirror
-from coordinator.propagation.protocol import effective, id_ranges, objects, restarts
 from nodeagent.servershell.restarts import owed_changes, revert_timer
 from tests.security import cluster
 from tests.simulation import disk
 from tests.unit.nodeagent.servershell import application_server
+from tiercast_core import names
+from tiercast_core.hop import ledger
+from tiercast_core.propagation import mirror
+from tiercast_core.propagation.protocol import effective, id_ranges, objects, restarts
 
 PREVIOUS = objects.RevisionPointer(4, names.Digest("a" * 64), 10)
 

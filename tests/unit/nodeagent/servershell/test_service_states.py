@@ -3,16 +3,16 @@
 import msgspec
 import pytest
 
-from coordinator import role
-from coordinator.config import expansion, model, planned_services, topology
-from coordinator.propagation.protocol import messages
-from coordinator.support import service_tracker
 from nodeagent.basedrole import events
 from nodeagent.servershell.services import own_services, site_peers
 from nodeagent.supervision import machine
 from tests.support import artifact_worker
 from tests.unit.nodeagent.servershell import application_server
 from tiercast.api import service_messages
+from tiercast_core import role
+from tiercast_core.document import expansion, model, planned_services, topology
+from tiercast_core.propagation.protocol import messages
+from tiercast_core.support import service_tracker
 
 SHOP = service_messages.Service("shop", "shop", "n2", "10.2.0.12", 9000, "unknown", "north")
 OLD, NEW = (msgspec.structs.replace(artifact_worker.OLD, params={"port": port}) for port in (8000, 8001))

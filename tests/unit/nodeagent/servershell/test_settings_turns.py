@@ -7,11 +7,11 @@ import anyio.lowlevel
 import msgspec
 import pytest
 
-from coordinator.config import expansion, model
 from nodeagent.servershell.restarts import settings_turns
 from tests.support import source_documents
 from tiercast import errors
 from tiercast.api import readers
+from tiercast_core.document import expansion, model
 
 pytestmark = pytest.mark.anyio
 TILLS = """

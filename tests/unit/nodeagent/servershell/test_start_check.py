@@ -6,9 +6,6 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import effects, names, role
-from coordinator.config import expansion
-from coordinator.propagation.protocol import events, messages, versions
 from nodeagent.servershell import events as shell_events
 from nodeagent.servershell import upgrader
 from nodeagent.servershell.old_data import start_check
@@ -17,6 +14,9 @@ from nodeagent.supervision import machine, unreviewed_roles
 from tests.security import cluster
 from tests.support import builders
 from tiercast.common import clock, limits
+from tiercast_core import effects, names, role
+from tiercast_core.document import expansion
+from tiercast_core.propagation.protocol import events, messages, versions
 
 SHARED = {"node": "shop"}
 ON_PROBATION = upgrade.State("0.13.0", "0.12.0", upgrade.ProbationBaseline())

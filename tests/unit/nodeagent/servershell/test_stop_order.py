@@ -3,15 +3,15 @@
 import msgspec
 import pytest
 
-from coordinator import effects, names
-from coordinator.config import expansion, long_stops, topology
-from coordinator.host import procfs
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import orphans, ready_marks, stop_order
 from tests.support import builders
 from tiercast.common import limits
+from tiercast_core import effects, names
+from tiercast_core.document import expansion, long_stops, topology
+from tiercast_core.host import procfs
+from tiercast_core.propagation.protocol import messages
 
 PROCESS = effects.ProcessId(7, 1, "boot")
 

@@ -8,13 +8,13 @@ from typing import Any
 import anyio
 import pytest
 
-from coordinator import effects, names
-from coordinator.propagation.protocol import orders
 from nodeagent.servershell.requests import store_orders
 from nodeagent.supervision import machine
 from tests.support import conditions
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_core import effects, names
+from tiercast_core.propagation.protocol import orders
 
 COPY = effects.ProcessId(7, 1, "boot")
 

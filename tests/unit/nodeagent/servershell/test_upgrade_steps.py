@@ -2,14 +2,14 @@
 
 import pytest
 
-from coordinator import names
-from coordinator.artifacts import release
-from coordinator.config import artifact_references, expansion, release_labels
-from coordinator.propagation import role_states
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.servershell.upgrades.upgrade import Failure, ProbationBaseline, Reachability, State
 from tests.support import builders
+from tiercast_core import names
+from tiercast_core.artifacts import release
+from tiercast_core.document import artifact_references, expansion, release_labels
+from tiercast_core.propagation import role_states
+from tiercast_core.propagation.protocol import messages
 
 Level, Outcome = messages.Level, messages.Outcome
 

@@ -8,12 +8,12 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from coordinator.config import standby
-from coordinator.propagation.failover import records
-from coordinator.propagation.protocol import activity
 from nodeagent.servershell.standbys import active_roles, promotion, votes
 from nodeagent.supervision import active_state
 from tiercast.common import atomic_file, settings
+from tiercast_core.document import standby
+from tiercast_core.propagation.failover import records
+from tiercast_core.propagation.protocol import activity
 
 pytestmark = pytest.mark.anyio
 R1, R2 = standby.Instance("n1", "r1"), standby.Instance("n2", "r2")

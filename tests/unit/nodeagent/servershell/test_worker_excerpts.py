@@ -3,14 +3,14 @@
 import msgspec
 import pytest
 
-from coordinator import names
-from coordinator.config import model
-from coordinator.propagation.protocol import events, messages
 from nodeagent.basedrole import follower
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 from tests.unit.nodeagent.servershell.running_workers import LINK, PROCESS
 from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import model
+from tiercast_core.propagation.protocol import events, messages
 
 
 class Pair:

@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from coordinator import effects, names, program
-from coordinator.config import expansion, topology
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
+from tiercast_core import effects, names, program
+from tiercast_core.document import expansion, topology
+from tiercast_core.propagation.protocol import messages
 
 NAME = names.NodeName("shop@10.0.0.1")
 PROCESS = effects.ProcessId(7, 1, "boot")

@@ -1,11 +1,11 @@
 """A server that is about to leave: its nodes stop, its ServerShell goes on and says so, and it can be taken back."""
 
-from coordinator import effects, names
-from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events
 from nodeagent.servershell.workers import node_set
 from nodeagent.supervision import machine
 from tests.unit.nodeagent.servershell.running_workers import RUNS, running
+from tiercast_core import effects, names
+from tiercast_core.propagation.protocol import messages
 
 
 def end(made: node_set.WorkerSet) -> None:

@@ -5,9 +5,9 @@ import contextlib
 import anyio
 import pytest
 
-from coordinator.support import syscalls
 from nodeagent.supervision import file_watch
 from tiercast.common import atomic_file
+from tiercast_core.support import syscalls
 
 pytestmark = pytest.mark.anyio
 NEVER_S = 3600.0

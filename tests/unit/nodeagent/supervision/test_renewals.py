@@ -9,13 +9,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from coordinator.host import procfs
-from coordinator.propagation.failover import voting
 from nodeagent.roles.programs import mode_tracker
 from nodeagent.servershell.standbys import active_roles
 from nodeagent.supervision import active_state, memory_directory, renewals
 from nodeagent.supervision.active_state import Mode, State
 from tiercast.common import settings
+from tiercast_core.host import procfs
+from tiercast_core.propagation.failover import voting
 
 
 class Server:

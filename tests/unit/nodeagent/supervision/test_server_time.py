@@ -4,8 +4,8 @@ import types
 
 import pytest
 
-from coordinator.host import procfs
 from nodeagent.supervision import active_state, server_time
+from tiercast_core.host import procfs
 
 NOW, YEAR_S = 1_800_000_000.0, 365 * 86400.0
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from nodeagent.main import clean
 from nodeagent.supervision import shared_data, state_links
 from tiercast import errors
 from tiercast.common import settings
+from tiercast_cli.local.agent import clean
 
 
 def start(state, role, identity):

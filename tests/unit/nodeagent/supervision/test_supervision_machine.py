@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator import effects
 from nodeagent.supervision import machine
 from tiercast.common import limits
+from tiercast_core import effects
 
 PROCESS = effects.ProcessId(100, 7, "boot")
 OTHER = effects.ProcessId(200, 9, "boot")

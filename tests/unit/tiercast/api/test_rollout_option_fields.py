@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from coordinator.cli.commands.configuration import rollout_options
 from tiercast.api import base, secrets, stages, upgrades
+from tiercast_cli.releases import rollout_options
 
 _SHARED = (
     "stages stage_s keep stages_default at_once confirm_s by keep_per window auto_revert replace urgent skip_frozen"

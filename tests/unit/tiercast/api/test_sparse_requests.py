@@ -5,9 +5,9 @@ take them.
 import msgspec
 import pytest
 
-from coordinator import names
 from coordinator.runtime.store import control_socket
 from tiercast.api import base, kv, sparse
+from tiercast_core import names
 
 TXN = kv.Txn(
     compare=(kv.Compare(key="/a", number=0), kv.Compare(key="/b", target="value", value="x")),

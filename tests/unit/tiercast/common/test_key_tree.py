@@ -9,9 +9,9 @@ import msgspec
 import pydantic
 import pytest
 
-from coordinator.cli.commands.keys.settings import kv_file
-from coordinator.cli.output import findings
 from tiercast.common import key_shapes, key_tree
+from tiercast_cli.console.output import findings
+from tiercast_cli.keys.settings import kv_file
 
 
 class Level(enum.Enum):

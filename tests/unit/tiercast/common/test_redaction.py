@@ -15,11 +15,11 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator.host import logs
 from tests.support import terminal
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import redaction
+from tiercast_core.host import logs
 
 SECRET = "geheim-tca_1"
 
@@ -82,11 +82,11 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
     cli.system.answers[base.Verb.STATUS] = ValueError(f"Invalid header value b'Bearer {SECRET}'")
     done = cli.run("status")
     assert (done.exit, done.out) == (1, "")
-    assert done.stderr.startswith("error: an unexpected error occurred: ValueError (at coordinator.cli.")
+    assert done.stderr.startswith("error: an unexpected error occurred: ValueError (at tiercast_cli.console.")
     assert "set TIERCAST_TRACE=1" in done.stderr
     cli.environment["TIERCAST_TRACE"] = "1"
     traced = cli.run("status")
-    assert (traced.exit, "Traceback" in traced.stderr, "commands/status.py" in traced.stderr) == (
+    assert (traced.exit, "Traceback" in traced.stderr, "status/status.py" in traced.stderr) == (
         1,
         True,
         True,
@@ -134,7 +134,7 @@ def test_a_log_shows_the_traceback_of_an_exception_without_its_text(form: str, m
 
 
 def test_a_fatal_exception_is_reported_without_its_text() -> None:
-    code = f"from coordinator.host import logs; logs.configure(); int({SECRET!r}.strip())"
+    code = f"from tiercast_core.host import logs; logs.configure(); int({SECRET!r}.strip())"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1] == "ValueError"

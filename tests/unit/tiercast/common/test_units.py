@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from coordinator.config import leases, model
 from nodeagent.roles import process_params
 from tiercast.common import durations, units
+from tiercast_core.document import leases, model
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("1m30s", 90), ("1d", 86400), ("1.5h", 5400), ("1s500ms", 1.5)])

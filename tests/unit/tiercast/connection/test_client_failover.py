@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from coordinator.propagation.child import parent_search
-from coordinator.propagation.protocol import events
 from tiercast.connection import failover, https
+from tiercast_core.propagation.child import parent_search
+from tiercast_core.propagation.protocol import events
 
 A, B, C = (("a", 1), ("b", 1), ("c", 1))
 LATE_S = failover.LATE_S

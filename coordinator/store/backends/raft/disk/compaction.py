@@ -15,7 +15,7 @@ from typing import TypeVar
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import recovery, snapshot, transfer
-from coordinator.support import disk_thread, syscalls
+from tiercast_core.support import disk_thread, syscalls
 
 T = TypeVar("T")
 

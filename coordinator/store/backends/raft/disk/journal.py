@@ -19,12 +19,12 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects, names
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import effects, names
+from tiercast_core.support import format_number
 
 FORMAT: Final = 1
 RESERVE_BYTES: Final = 1024 * 1024

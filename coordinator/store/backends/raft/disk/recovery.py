@@ -9,11 +9,11 @@ from pathlib import Path
 
 import msgspec
 
-from coordinator import effects, names
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, snapshot, transfer
 from tiercast import errors
+from tiercast_core import effects, names
 
 
 class OpenedMember(msgspec.Struct, frozen=True):

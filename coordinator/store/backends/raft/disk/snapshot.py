@@ -18,13 +18,13 @@ from typing import Final
 
 import msgspec
 
-from coordinator import names
 from coordinator.store import image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
-from coordinator.support import format_number
 from tiercast import errors
 from tiercast.common import redaction
+from tiercast_core import names
+from tiercast_core.support import format_number
 
 FORMAT: Final = 1
 PREFIX: Final = "snapshot-"

@@ -1,1 +1,0 @@
-"""The commands of `tiercast`, grouped into modules by subject."""

@@ -1,1 +1,0 @@
-"""Commands that read, plan and apply documents."""

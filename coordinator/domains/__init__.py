@@ -1,3 +1,0 @@
-"""The rules for accounts: scopes, login rate limits, single sign-on and password hashing. The API operations that
-store accounts belong in `mic.people`.
-"""

@@ -1,0 +1,141 @@
+"""Records how the programs have behaved before a change, and decides which sites can show whether the change works.
+
+Invariant: a program can make a change go back only for a fault that it did not have with the previous values.
+"""
+
+import enum
+import itertools
+import math
+import statistics
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from coordinator.keyspace.stages import observations, record, selection
+from tiercast.api import readers, staged_changes
+from tiercast_core.propagation.keys import program_hosts
+
+REPEAT_S: Final = 600.0  # two failures within this time are no coincidence
+PAUSES: Final = 3.0  # a program that has skipped so many of its usual restarts has stopped restarting
+RETURN_S: Final = 10.0  # after a change has gone back, until its sites have the earlier values again
+Periods = Sequence[tuple[float, float]]
+"""The end and the beginning of each period, in seconds before now."""
+
+
+class Condition(enum.Enum):
+    """The condition of a site whose values would change. The first one that applies counts."""
+
+    FROZEN = "frozen"
+    INVALID = "invalid"
+    OFFLINE = "offline"
+    UNHEALTHY = "not healthy"
+    UNREPORTED = "without a reporting program"
+    REJECTING = "rejecting"
+    RESTLESS = "restarted twice in the last ten minutes"
+    READY = "ready"
+
+
+IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS
+"""Such a site can still show that a fix works."""
+
+
+class Baseline(NamedTuple):
+    """The programs before they get a change. The digests are those of `record.Record`, with their sites."""
+
+    witnesses: list[record.Witness]
+    unconfirmed: dict[bytes, str]
+    restless: dict[bytes, str]
+    crashing: dict[bytes, str]
+    roles: dict[bytes, str]
+    conditions: dict[str, Condition]
+    is_settled: bool
+    """Whether no program is about to confirm the previous values."""
+
+    def sites(self, *conditions: Condition) -> set[str]:
+        return {site for site, one in self.conditions.items() if one in conditions}
+
+
+def find_failed_changes(earlier: Iterable[staged_changes.Outcome], wall: float) -> Periods:
+    """Return the periods of the changes that have not passed. Their failures say nothing about the present values."""
+    failed = (one for one in earlier if one.state != staged_changes.PASSED)
+    return [(wall - one.ended - RETURN_S, wall - one.started) for one in failed]
+
+
+def take(
+    seen: observations.Observation, folder: str, differences: selection.Differences, failed_changes: Periods = ()
+) -> Baseline:
+    """Return the baseline of the sites in `differences`."""
+    program, process = seen.identify_program, seen.identify_process
+    present = [one for one in seen.programs if one.site in differences and not observations.is_job(one)]
+    left_out = {*seen.frozen, *seen.invalid_sites}
+    concerned = [one for one in present if one.site not in left_out and _reads_change(one, folder, differences)]
+    reporting = [one for one in concerned if one.state in observations.REPORTING]
+    confirming = {process(one) for one in reporting if one.state == readers.CURRENT}
+    unwell = [one for one in reporting if not _works(one) and not (one.expires_s and process(one) in confirming)]
+    recovering = {one for one in concerned if _is_recovering(one, failed_changes)}
+    bystanders = (one for one in set(present).difference(concerned) if one.role)
+    unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
+    faults = [(one, fault) for one in concerned for fault in _find_habits(seen.identify_failures(one), failed_changes)]
+    crashing = {program(one): one.site for one, _ in faults}
+    # A batch worker that has been crashing ends in the ordinary way again once a change has repaired it.
+    faults += [(one, seen.identify_fault(one, cause)) for one, _ in faults for cause in program_hosts.ORDINARY_ENDS]
+    restarting = (one for one in concerned if _is_habit(one.failed_ago_s + one.replaced_ago_s, failed_changes))
+    restless = {program(one): one.site for one in restarting} | crashing
+    trusted = [one for one in concerned if process(one) not in unconfirmed]
+    resting = {one for one in trusted if one.state == readers.FAILED and program(one) in crashing}  # between two runs
+    absent = recovering | resting
+    witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in absent}
+    steady = {one.site for digest, one in witnesses.items() if digest not in restless}
+    witnesses |= {process(one): one for one in unwell if one.state in observations.REJECTIONS}
+    silent = (one for one in concerned if one.role and one.state == readers.SILENT and program(one) not in witnesses)
+    unhealthy = *unwell, *silent, *recovering
+    found: Mapping[Condition, Collection[str]] = {
+        Condition.FROZEN: seen.frozen,
+        Condition.INVALID: seen.invalid_sites,
+        Condition.OFFLINE: seen.offline_sites,
+        Condition.UNHEALTHY: {one.site for one in unhealthy if one.state not in observations.REJECTIONS},
+        Condition.UNREPORTED: differences.keys() - {one.site for one in witnesses.values()},
+        Condition.REJECTING: {one.site for one in unwell},
+        Condition.RESTLESS: differences.keys() - steady,
+    }
+    is_complete = not (seen.incomplete or seen.lacks_clients)
+    return Baseline(
+        [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
+        unconfirmed,
+        restless,
+        crashing | {fault: one.site for one, fault in faults},
+        {program(one): one.site for one in trusted if one.role},
+        {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
+        is_complete and all(one.state != readers.WAITING or one.postponed for one in unwell),
+    )
+
+
+def _works(one: readers.Reader) -> bool:
+    return one.state == readers.CURRENT and not (one.role and one.ready_s is None)
+
+
+def _reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
+    """A program that reads only unchanged keys proves nothing."""
+    return any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
+
+
+def _is_within(age_s: float, periods: Periods) -> bool:
+    return any(low_s <= age_s <= high_s for low_s, high_s in periods)
+
+
+def _is_recovering(one: readers.Reader, failed_changes: Periods) -> bool:
+    """A program that an earlier change has brought down has shown no fault with the present values."""
+    is_down = not _works(one) and one.state not in observations.REJECTIONS
+    return is_down and _is_within(min(one.failed_ago_s, default=math.nan), failed_changes)
+
+
+def _find_habits(failures: Sequence[observations.Failure], failed_changes: Periods) -> list[bytes]:
+    """Return the faults with which a program fails regularly."""
+    ages_s = {one.fault: [other.age_s for other in failures if other.fault == one.fault] for one in failures}
+    return [fault for fault, own in ages_s.items() if _is_habit(own, failed_changes)]
+
+
+def _is_habit(restarted_ago_s: Iterable[float], failed_changes: Periods) -> bool:
+    """Recognise a batch worker or a server that recycles its workers, but not a crash loop that has ended."""
+    ages_s = sorted(age_s for age_s in restarted_ago_s if age_s <= REPEAT_S and not _is_within(age_s, failed_changes))
+    pauses_s = [older_s - newer_s for newer_s, older_s in itertools.pairwise(ages_s)]
+    return bool(pauses_s) and ages_s[0] <= PAUSES * statistics.median(pauses_s)

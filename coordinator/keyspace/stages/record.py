@@ -1,0 +1,124 @@
+"""Defines what the store keeps about the last staged change of an owned folder.
+
+Invariant: a record is written only while its folder is held, and only after a check for other writes. Every key that is
+newer than the record has therefore been written by somebody else.
+"""
+
+import functools
+from typing import Final
+
+import msgspec
+
+from coordinator.keyspace.sites import sections
+from coordinator.keyspace.stages import withdrawals
+from coordinator.store import commands, port
+from tiercast.api import staged_changes
+
+EARLIER: Final = 10  # outcomes of previous changes
+CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
+_Withdrawal = withdrawals.Withdrawal  # within `Record`, a field hides the module
+
+
+class FolderPatch(msgspec.Struct, frozen=True):
+    """The parts of a folder that a change replaces."""
+
+    values: dict[bytes, bytes | None] = {}
+    """By relative name. None stands for no key."""
+    schema: bytes | None = None
+    sections: bytes | None = None
+    """The stored form, which is empty for no sections. None means unchanged, as for `schema`."""
+
+    def operations(self, folder: bytes) -> tuple[commands.Operation, ...]:
+        return tuple(
+            commands.delete(folder + name) if value is None else commands.put(folder + name, value)
+            for name, value in sorted(self.values.items())
+        )
+
+
+class Witness(msgspec.Struct, frozen=True, array_like=True):
+    """A program that has confirmed the previous values, or a process that has rejected them, whose digest is then in
+    `Record.unconfirmed`. A client of the coordinator has neither a site nor a server.
+    """
+
+    site: str
+    server: str
+    name: str
+    digest: bytes
+
+
+class Record(msgspec.Struct, frozen=True):
+    change: staged_changes.Change
+    generation: int
+    key_count: int
+    """The number of the folder's keys without a lease, after the transaction that has stored this record."""
+    has_sections: bool
+    digest: bytes = b""
+    """Identifies a repetition of the request. This field and the following ones are emptied when the change ends."""
+    new: FolderPatch = FolderPatch()
+    old: FolderPatch = FolderPatch()
+    witnesses: tuple[Witness, ...] = ()
+    unconfirmed: tuple[bytes, ...] = ()
+    """The digests of the processes that had not confirmed the previous values."""
+    restless: tuple[bytes, ...] = ()
+    """The digests of the programs that restarted often before the change, and may never show a long run."""
+    crashing: tuple[bytes, ...] = ()
+    """Those of them that failed regularly with the previous values, and the `Failure.fault` of these failures."""
+    roles: tuple[bytes, ...] = ()
+    """The digests of the roles that worked with the previous values, also of those that do not report."""
+    deliveries: tuple[int, ...] = ()
+    """The revision at which each stage has begun. The transaction that begins a stage stores it as 0."""
+    withdrawals: tuple[_Withdrawal, ...] = ()
+    """Those of this change and of the previous ones. They outlast the change, because a server may be offline."""
+
+    def with_change(self, **fields: object) -> "Record":
+        return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
+
+    def ended(self, wall: float, **fields: object) -> "Record":
+        change = self.with_change(ended=wall, **fields).change
+        return Record(change, self.generation, self.key_count, self.has_sections, withdrawals=self.withdrawals)
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(Record)
+
+
+class Stored:
+    """One version of a record. It is decoded when it is first needed."""
+
+    def __init__(self, item: port.KeyValue) -> None:
+        self.revision, self._data, self.size_bytes = item.mod_revision, item.value, len(item.value)
+        self.waits_for = "the first reports"
+
+    @functools.cached_property
+    def record(self) -> Record:
+        record, replace = _DECODER.decode(self._data), msgspec.structs.replace
+        record = replace(
+            record,
+            deliveries=tuple(one or self.revision for one in record.deliveries),
+            withdrawals=tuple(replace(one, end=one.end or self.revision) for one in record.withdrawals),
+        )
+        is_commit = record.change.state == staged_changes.RUNNING and record.change.is_written
+        return record.with_change(revision=self.revision) if is_commit else record
+
+    @property
+    def change(self) -> staged_changes.Change:
+        return self.record.change
+
+    @property
+    def is_running(self) -> bool:
+        return self.change.state == staged_changes.RUNNING
+
+    def describe(self) -> staged_changes.Change:
+        return msgspec.structs.replace(self.change, waits_for=self.waits_for) if self.is_running else self.change
+
+    @functools.cached_property
+    def new_sections(self) -> sections.Sections | None:
+        text = self.record.new.sections
+        return None if text is None else sections.Sections(text)
+
+
+def outcomes(last: staged_changes.Change) -> tuple[staged_changes.Outcome, ...]:
+    """Return the field `earlier` of the change that follows an ended one."""
+    own = staged_changes.Outcome(
+        id=last.id, author=last.author, state=last.state, ended=last.ended, cause=last.cause, started=last.started
+    )
+    return (own, *last.earlier)[:EARLIER]

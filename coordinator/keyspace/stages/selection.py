@@ -1,0 +1,154 @@
+"""Chooses the sites of each stage.
+
+Invariants:
+
+- An early stage has only sites whose values change, and whose programs can show whether the change works.
+- The first stage tries every new value of the base and of a `label:` section that any such site gets. It
+  also tries those of `site:` sections, if that takes few further sites.
+"""
+
+import collections
+import functools
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from coordinator.keyspace.sites import evaluation, sections
+from tiercast import errors
+from tiercast.api import staged_changes
+from tiercast_core import names
+from tiercast_core.document import rollout_settings
+
+OWN_SITES: Final = 2  # that the first stage may add for their own values, or a tenth of all sites if that is more
+
+
+class Difference(NamedTuple):
+    """The change of one key at a site."""
+
+    name: bytes
+    value: bytes | None
+    section: str
+
+
+Differences = Mapping[str, frozenset[Difference]]
+"""The changes at each site that has any."""
+
+
+def overrides(content: evaluation.FolderState, name: names.SiteName, site: sections.Site) -> sections.Overrides:
+    return content.sections.merge(content.sections.matching(name, site), content.base)
+
+
+def find_differences(
+    sites: sections.Sites, before: evaluation.FolderState, after: evaluation.FolderState
+) -> Differences:
+    known: dict[tuple[tuple[str, ...], ...], frozenset[Difference]] = {}
+    found: dict[str, frozenset[Difference]] = {}
+    distinct: dict[frozenset[Difference], frozenset[Difference]] = {}
+    share = functools.cache(Difference)  # without sharing, each site would have a copy of its labels' changes
+    for name, site in sites.items():
+        selectors = before.sections.matching(name, site), after.sections.matching(name, site)
+        if selectors not in known:
+            own = overrides(after, name, site)
+            old, new = overrides(before, name, site).over(before.base), own.over(after.base)
+            changed = {key for key, _ in old.items() ^ new.items()}
+            differences = frozenset(share(key, new.get(key), own.source(key)) for key in changed)
+            known[selectors] = distinct.setdefault(differences, differences)
+        if known[selectors]:
+            found[name] = known[selectors]
+    return found
+
+
+def choose(
+    selectors: Sequence[str],
+    matches: Mapping[str, Collection[str]],
+    differences: Differences,
+    ready: Collection[str],
+    impaired: Collection[str] = (),
+) -> tuple[staged_changes.Stage, ...]:
+    """Return the stages, of which the last has all other sites that change. `matches` has the named selectors of every
+    site that gets the folder. A stage takes `impaired` sites only if it has no `ready` one, so that a broken program
+    holds up no change that another site can try. Raises `UsageError` if a selector matches no site.
+    """
+    left = dict.fromkeys(sorted(differences.keys() & ready or differences.keys() & impaired))
+    stages: list[staged_changes.Stage] = []
+    taken: set[str] = set()
+    for selector in (one for one in selectors if one != rollout_settings.REST):
+        if selector[0].isdigit():
+            number = int(selector.removesuffix("%"))
+            total = math.ceil(len(differences) * number / 100) if selector.endswith("%") else number
+            chosen = _spread(left, differences, max(0, total - len(taken)))
+        elif any(selector in own for own in matches.values()):
+            named = [site for site in sorted(differences) if selector in matches[site]]
+            qualified = [site for site in named if site in ready] or [site for site in named if site in impaired]
+            chosen = [site for site in qualified if site not in taken]
+        else:
+            raise errors.UsageError(
+                f"the stage {selector[:64]} matches no site that gets the folder",
+                hint="compare it with the names and labels under `sites` in the document",
+            )
+        selected = set(chosen)
+        if not stages:
+            chosen += _cover(left, differences, chosen)
+            chosen = chosen or list(left)[:1]
+            own_sites = _cover_own(left, differences, chosen)
+            chosen += own_sites if len(own_sites) <= max(OWN_SITES, len(matches) // 10) else []
+        if chosen:
+            added = tuple(sorted(set(chosen) - selected))
+            stages.append(staged_changes.Stage(selector=selector, sites=tuple(sorted(chosen)), added=added))
+            taken.update(chosen)
+            left = {site: None for site in left if site not in taken}
+    rest = tuple(sorted(differences.keys() - taken))
+    return (*stages, staged_changes.Stage(selector=rollout_settings.REST, sites=rest))
+
+
+def find_absent_pilots(
+    selectors: Sequence[str], matches: Mapping[str, Collection[str]], stages: Sequence[staged_changes.Stage]
+) -> dict[str, list[str]]:
+    """Return the changed sites of each `site:` or `label:` selector that has none of them in an early stage."""
+    *early, last = stages
+    served = {selector for stage in early for site in stage.sites for selector in matches[site]}
+    found = {one: [site for site in last.sites if one in matches[site]] for one in selectors if one not in served}
+    return {selector: sites for selector, sites in found.items() if sites}
+
+
+def find_untried(stages: Sequence[staged_changes.Stage], differences: Differences) -> tuple[str, ...]:
+    """Return the sites of the last stage that get a value which no early stage gives to any site."""
+    *early, last = stages
+    tried = {(one.name, one.value) for stage in early for site in stage.sites for one in differences[site]}
+    return tuple(
+        site for site in last.sites if early and any((one.name, one.value) not in tried for one in differences[site])
+    )
+
+
+def _shared(own: Iterable[Difference]) -> frozenset[Difference]:
+    """Leave out the values of `site:` sections, which only their own site could try."""
+    return frozenset(one for one in own if not one.section.startswith("site:"))
+
+
+def _spread(sites: Iterable[str], differences: Differences, count: int) -> list[str]:
+    """Choose some sites, with as many different changes among them as possible."""
+    seen, ranks = collections.Counter[frozenset[Difference]](), {}
+    for site in sites:
+        seen[kind := _shared(differences[site])] += 1
+        ranks[site] = seen[kind], -len(kind)
+    return sorted(ranks, key=ranks.__getitem__)[:count]
+
+
+def _cover(sites: Iterable[str], differences: Differences, chosen: Iterable[str]) -> list[str]:
+    """Return further sites, which try the shared values that the chosen ones do not get."""
+    tried, added = set[Difference]().union(*(differences[site] for site in chosen)), []
+    for site in sorted(sites, key=lambda one: -len(_shared(differences[one]))):
+        if not _shared(differences[site]) <= tried:
+            tried |= differences[site]
+            added.append(site)
+    return added
+
+
+def _cover_own(sites: Iterable[str], differences: Differences, chosen: Iterable[str]) -> list[str]:
+    """Return further sites, which try all remaining values."""
+    tried, added = {(one.name, one.value) for site in chosen for one in differences[site]}, []
+    for site in sites:
+        if new := {(one.name, one.value) for one in differences[site]} - tried:
+            tried |= new
+            added.append(site)
+    return added

@@ -1,0 +1,398 @@
+"""Decides from the programs' reports whether a stage passes, fails or waits. All times are monotonic.
+
+Each observation gives every witness one `Status`, and `StageEvaluator._must_wait` is the manual's table of what follows
+from a status in an early stage and in the last one.
+
+Invariants:
+
+- A witness passes only after it has shown a whole run with the change, and a sign of life at the end of that run.
+- One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
+  same fault with the previous values.
+- An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
+- The deadline moves once for a suspect, once for `restart_when`, and once for each replica that has waited for a turn.
+"""
+
+import collections
+import enum
+import itertools
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from coordinator.keyspace.stages import baselines, observations, record
+from tiercast.api import readers
+from tiercast.common import durations, limits, wording
+from tiercast_core import role
+
+GRACE_S: Final = 300.0  # after the stage time, until the stage times out
+SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
+NOT_READY: Final = "not ready when their stage began"
+
+
+class Kind(enum.Enum):
+    WAIT = enum.auto()
+    PASS = enum.auto()
+    FAIL = enum.auto()
+    TIME_OUT = enum.auto()
+    STAY = enum.auto()
+    """The last stage is over, and only programs without a veto reject the change or have failed twice."""
+
+
+class Verdict(NamedTuple):
+    kind: Kind
+    text: str
+    """It names only sites, servers, accounts and programs."""
+    reason: str = ""
+    notes: tuple[str, ...] = ()
+
+
+class Status(enum.Enum):
+    """What a stage would wait for from a witness, from the most serious cause to the least."""
+
+    REJECTING = "an acceptance by {} (the previous values were rejected too)"
+    OFFLINE = "{} (offline)"
+    FROZEN = "{} (frozen)"
+    SUSPECT = "a stable run of {} after a failure"
+    MISSING = "a report from {}"
+    UNREADY = "the readiness of {}"
+    UNANSWERED = "an answer from {}"
+    QUEUED = "the turn of {}"
+    POSTPONED = "the postponed restart of {}"
+    RESTARTED = f"a stable run of {{}} (at least {limits.PROBATION_S:g}s after a restart)"
+    RESTLESS = "a stable run of {}, which restarts often"
+    ACCEPTED = "the end of the stage time"
+    PASSED = ""
+
+
+_RANKS: Final = {one: rank for rank, one in enumerate(Status)}
+_Statuses = Mapping[record.Witness, Status]
+_Programs = Mapping[bytes, list[readers.Reader]]
+
+
+class StageEvaluator:
+    """Follows one stage, and judges all witnesses so far. Before the stage is delivered, those are the witnesses of the
+    earlier stages. A new leader starts again.
+    """
+
+    def __init__(self, stored: record.Record, now: float, wall: float) -> None:
+        change = self._change = stored.change
+        self._witnesses, self._roles = stored.witnesses, frozenset(stored.roles)
+        self._unconfirmed, self._restless = frozenset(stored.unconfirmed), frozenset(stored.restless)
+        self._crashing = set(stored.crashing)
+        """A program leaves this set when it fails in a new way."""
+        self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
+        self._is_last, self._began_at = change.is_written, now
+        stages = change.stages[: change.stage - (not change.is_delivered)]
+        self._delivered_at = {
+            site: now - wall + (one.delivered or change.started)
+            for number, one in enumerate(stages, 1)
+            for site in (*one.sites, *[record.CLIENTS] * (number == len(change.stages)))
+        }
+        self._own_sites = {*stages[-1].sites, *[record.CLIENTS] * self._is_last} if change.is_delivered else set()
+        self._stage_s = change.stage_s if change.is_delivered else 0.0
+        self._deadline = now + self._stage_s + GRACE_S
+        self._extensions_s: dict[Status, float] = {}
+        self._accepted_at: dict[object, float] = {}
+        self._queued: dict[object, bool] = {}
+        """For each replica that has waited for a turn, whether it has finished the turn."""
+        self._listed_at = math.inf
+        """When the list of clients was first complete. Processes that report later do not delay the stage."""
+        self._suspects: set[record.Witness] | None = None
+        """In the last stage, the suspects at the moment when all other witnesses had first passed."""
+
+    def observe(self, seen: observations.Observation, now: float) -> Verdict:
+        programs = self._group(seen)
+        failing = (one for own in programs.values() for one in own if self._find_failures(one, now))
+        self._crashing -= set(map(seen.identify_program, failing))
+        roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
+        removed = self._roles - roles - programs.keys()
+        self._add_successors({one.site for one in self._witnesses if one.digest in removed}, programs)
+        if veto := self._find_veto(programs, now):
+            return veto
+        if not seen.lacks_clients:
+            self._listed_at = min(self._listed_at, now)
+        statuses = {
+            one: self._evaluate_witness(one, programs.get(one.digest, []), seen, now)
+            for one in self._witnesses
+            if one.digest not in removed
+        }
+        self._extend_deadline(statuses, programs, seen, now)
+        is_late = now >= self._deadline + sum(self._extensions_s.values())
+        if awaited := self._find_awaited(statuses, is_late=is_late):
+            worst = min(awaited.values(), key=_RANKS.__getitem__)
+            own = [one for one, status in awaited.items() if status is worst]
+            text = worst.value.format(_list(own, programs))
+            if not is_late or worst is Status.ACCEPTED:
+                return Verdict(Kind.WAIT, text)
+            reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
+            return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
+        return self._conclude(statuses, programs, seen, now, is_late=is_late)
+
+    def _group(self, seen: observations.Observation) -> _Programs:
+        """Sort the processes by their digest in the record. Release 0.11.0 stores that of a role's name."""
+        programs = collections.defaultdict(list)
+        for one in seen.programs:
+            if one.site in self._delivered_at and not observations.is_job(one):
+                program = seen.identify_program(one)
+                keys = program, *[observations.digest(one.server, one.role)] * bool(one.role)
+                on_host = (observations.digest_on_host(key, one) for key in keys if self._unconfirmed)
+                key = next(filter(self._known.__contains__, (*on_host, *keys)), program)
+                programs[key].append(self._without_usual_failures(one, seen) if one.failed_ago_s else one)
+        return programs
+
+    def _add_successors(self, sites: set[str], programs: _Programs) -> None:
+        """At the sites that have lost a witness, a new role that reads the whole folder takes its place."""
+        for key in sorted(programs.keys() - self._known - self._roles) if sites else ():
+            one = programs[key][0]
+            if one.role and one.pid and one.site in sites and self._change.prefix.startswith(one.prefix):
+                self._witnesses += (record.Witness(one.site, one.server, observations.format_name(one), key),)
+                self._known, self._roles = self._known | {key}, self._roles | {key}
+
+    def _without_usual_failures(self, one: readers.Reader, seen: observations.Observation) -> readers.Reader:
+        """A failure with a cause that was usual before the change counts as the mere replacement of a process."""
+        failures = seen.identify_failures(one)
+        new = [own for own in failures if own.fault not in self._crashing]
+        return msgspec.structs.replace(
+            one,
+            failed_ago_s=tuple(own.age_s for own in new),
+            failure_causes=tuple(own.cause for own in new),
+            replaced_ago_s=(*one.replaced_ago_s, *(own.age_s for own in failures if own not in new)),
+        )
+
+    # --- going back ---------------------------------------------------------------------------------------------------
+
+    def _find_veto(self, programs: _Programs, now: float) -> Verdict | None:
+        trusted = {key: own for key, own in programs.items() if key not in self._unconfirmed}
+        voters = [one for key, own in trusted.items() for one in own if key in self._known or one.role]
+        keys = trusted.keys() & (self._known | self._roles) - self._crashing
+        steady = [one for key in sorted(keys) for one in trusted[key]]
+        if veto := _find_rejection(voters) or self._find_second_failure(steady, now):
+            return veto
+        # An agent before 0.12.0 lists no failures, and a role can also fail without an exit.
+        failed = next((one for one in steady if one.role_health == role.Health.FAILED and not one.failed_ago_s), None)
+        return None if failed is None else Verdict(Kind.FAIL, f"the role {observations.describe(failed)} has failed")
+
+    def _find_second_failure(self, processes: Iterable[readers.Reader], now: float) -> Verdict | None:
+        for one in processes:
+            pairs = itertools.pairwise(self._find_failures(one, now))
+            if any(second - first <= baselines.REPEAT_S for first, second in pairs):
+                reason = one.reason or one.failure_causes[-1]
+                return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", reason)
+        return None
+
+    def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
+        """Return the times of a program's failures since its site has got the change."""
+        return sorted(now - age_s for age_s in one.failed_ago_s if now - age_s >= self._delivered_at[one.site])
+
+    # --- statuses -----------------------------------------------------------------------------------------------------
+
+    def _evaluate_witness(
+        self, witness: record.Witness, processes: list[readers.Reader], seen: observations.Observation, now: float
+    ) -> Status:
+        """A program passes when each of its processes from before the stage has passed or left, and one has passed."""
+        if witness.server in seen.offline:
+            return Status.OFFLINE
+        own = [
+            (one, self._evaluate_process(one, seen, now)) for one in processes if one.state in observations.REPORTING
+        ]
+        best = max((status for _, status in own), key=_RANKS.__getitem__, default=Status.MISSING)
+        earlier = (
+            status
+            for one, status in own
+            if one.role or status is Status.REJECTING or now - one.running_s <= self._listed_at
+        )
+        statuses = [best, *earlier]
+        if witness.digest in self._restless:
+            statuses = [self._allow_for_restarts(witness, status, processes, now) for status in statuses]
+        if any(self._is_suspect(witness, one, best, now) for one in processes):
+            statuses.append(Status.SUSPECT)
+        worst = min(statuses, key=_RANKS.__getitem__)
+        return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
+
+    def _allow_for_restarts(
+        self, witness: record.Witness, status: Status, processes: list[readers.Reader], now: float
+    ) -> Status:
+        """A program that restarted often must still show a run, unless it goes on restarting."""
+        restarts = ((one, age_s) for one in processes for age_s in (*one.failed_ago_s, *one.replaced_ago_s))
+        has_restarted = any(now - age_s >= self._delivered_at[one.site] for one, age_s in restarts)
+        is_between_runs = status is Status.MISSING and (has_restarted or witness.digest in self._crashing)
+        is_usual = is_between_runs or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
+        return Status.RESTLESS if is_usual else status
+
+    def _is_suspect(self, witness: record.Witness, one: readers.Reader, best: Status, now: float) -> bool:
+        """If the process that has failed has no successor, the other processes of its program can take its place."""
+        if witness.digest in self._crashing:  # only a second attempt counts, which may end with a rejection
+            return one.state == readers.WAITING and bool(one.reason)
+        if not (failures := self._find_failures(one, now)):
+            return False
+        if now - failures[-1] < (needed_s := max(SUSPECT_S, self._change.stage_s)):
+            return True
+        if one.state not in observations.REPORTING:
+            return best is Status.MISSING
+        return witness.digest not in self._restless and _find_uptime_s(one) < needed_s
+
+    def _evaluate_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Status:
+        if obstacle := _find_obstacle(one):
+            return obstacle
+        unseen_s, is_own = one.age_s if one.is_unobserved and not one.role else 0.0, one.site in self._own_sites
+        key = seen.identify_program(one) if one.role else _identify(one)
+        accepted_s = seen.requested_at - unseen_s - self._accepted_at.setdefault(key, now - unseen_s)
+        after_restart_s = max(self._stage_s, limits.PROBATION_S)
+        up_s = _find_uptime_s(one)
+        if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
+            return Status.RESTARTED
+        if not is_own or accepted_s >= (after_restart_s if one.restarts else self._stage_s):
+            return Status.PASSED
+        return Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
+
+    def _extend_deadline(
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
+    ) -> None:
+        for witness, status in statuses.items():
+            own = programs.get(witness.digest, [])
+            if status is Status.SUSPECT:
+                self._extensions_s[status] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
+            elif status is Status.POSTPONED:
+                give_up_s = max(seen.role_of(one).give_up_s for one in own)
+                self._extensions_s[status] = max(give_up_s, self._extensions_s.get(status, 0.0))
+            for one in own:
+                if one.awaits_turn and now - one.running_s <= self._listed_at:
+                    self._queued.setdefault(_identify(one), False)
+                elif one.state == readers.CURRENT and self._queued.get(_identify(one)) is False:
+                    self._queued[_identify(one)], self._deadline = True, now + self._stage_s + GRACE_S
+
+    # --- the table ----------------------------------------------------------------------------------------------------
+
+    def _find_awaited(self, statuses: _Statuses, *, is_late: bool) -> _Statuses:
+        """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
+        proven = {one.site for one, status in statuses.items() if status is Status.PASSED}
+        awaited = {one: own for one, own in statuses.items() if self._must_wait(one, own, proven, is_late=is_late)}
+        if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Status.SUSPECT}:
+            self._suspects = set(awaited)
+        return {one: own for one, own in awaited.items() if self._suspects is None or one in self._suspects}
+
+    def _must_wait(self, witness: record.Witness, status: Status, proven: set[str], *, is_late: bool) -> bool:
+        """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
+        is_absent, is_restless = status in {Status.OFFLINE, Status.FROZEN}, status is Status.RESTLESS
+        if status is Status.PASSED:
+            return False
+        if not self._is_last:
+            if witness.site not in self._own_sites:  # the witness has passed its own stage
+                return not (is_absent or is_restless)
+            return not (is_restless and witness.site in proven)
+        has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._crashing
+        if is_absent or is_restless or status is Status.REJECTING:
+            return False
+        if status is Status.MISSING:
+            return has_veto and not proven
+        return not is_late or (has_veto and status is not Status.POSTPONED)
+
+    # --- the end of a stage -------------------------------------------------------------------------------------------
+
+    def _conclude(
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float, *, is_late: bool
+    ) -> Verdict:
+        """Decide about a stage that waits for no witness."""
+        own = (one for one in statuses if self._is_last or one.site in self._own_sites)
+        passed = [one for one in own if statuses[one] is Status.PASSED]
+        if not self._is_last and (unproven := self._own_sites - {one.site for one in passed}):
+            text = f"a program at {wording.listing(sorted(unproven))}"
+            return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}") if is_late else Verdict(Kind.WAIT, text)
+        if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
+            return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
+        if seen.requested_at < self._began_at + self._stage_s:
+            return Verdict(Kind.WAIT, Status.ACCEPTED.value)
+        summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
+        unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
+        processes = (one for key in sorted(programs) for one in programs[key])
+        if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(processes, now)):
+            return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
+        return Verdict(Kind.PASS, summary, notes=notes)
+
+    def _summarise(self, passed: list[record.Witness], statuses: _Statuses, seen: observations.Observation) -> str:
+        if not passed and Status.RESTLESS in statuses.values():
+            return "no program has shown a long run with the change"
+        if not passed:
+            count = sum(one.state == readers.CURRENT and one.site not in seen.invalid_sites for one in seen.programs)
+            text = f"{count} {'process uses' if count == 1 else 'processes use'} the current settings"
+            return text if count else "no program has confirmed the change"
+        sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
+        place = f" at {wording.count(len(sites), 'site')}" if sites else ""
+        return (
+            f"{wording.count(len(passed), 'program')}{place} {'has' if is_single else 'have'} accepted, and "
+            f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
+        )
+
+    def _name_gaps(
+        self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
+    ) -> tuple[str, ...]:
+        def name(*wanted: Status) -> list[str]:
+            return [_list([one], programs) for one in statuses if statuses[one] in wanted]
+
+        failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
+        ignored = sorted({observations.describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
+        gaps = {"ignored the rejection by {}, which had not confirmed the previous values": ignored}
+        if self._is_last:
+            sites = set(self._change.reached_sites)
+            quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}
+            quiet -= {one.site for one in seen.programs if one.state == readers.CURRENT}
+            unproven = Status.UNREADY, Status.UNANSWERED, Status.QUEUED, Status.RESTARTED, Status.ACCEPTED
+            gaps |= {
+                "offline, and will get the change after reconnecting: {}": sorted(seen.offline),
+                "frozen, so not awaited: {}": sorted(sites.intersection(seen.frozen)),
+                "invalid, and keeping their old values: {}": sorted(seen.invalid_sites),
+                "no program has confirmed at {}": sorted(quiet),
+                "no confirmation from {}": name(Status.MISSING, *unproven),
+                "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
+                "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
+                "no long run was awaited from {}, because of regular restarts": name(Status.RESTLESS),
+                "ignored the exits of {}, which also ended in that way regularly before the change": sorted(
+                    {
+                        observations.describe(one)
+                        for one in seen.programs
+                        if seen.identify_program(one) in self._crashing
+                        and any(now - age_s >= self._delivered_at.get(one.site, now) for age_s in one.failed_ago_s)
+                    }
+                ),
+                f"{NOT_READY}, and so in the last stage: {{}}": list(self._change.left_for_last.get(NOT_READY, ())),
+            }
+        return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
+
+
+def _identify(one: readers.Reader) -> object:
+    return one.server, one.account, one.host, one.prefix, one.pid, one.role or one.program
+
+
+def _find_uptime_s(one: readers.Reader) -> float:
+    return (one.ready_s or 0.0) if one.role else one.running_s
+
+
+def _find_obstacle(one: readers.Reader) -> Status | None:
+    """Return what keeps a process from running with the change."""
+    if one.state in observations.REJECTIONS:
+        return Status.REJECTING
+    if one.state == readers.WAITING and (one.awaits_turn or one.postponed):
+        return Status.QUEUED if one.awaits_turn else Status.POSTPONED
+    if one.state == readers.DOWN or (one.role and one.ready_s is None):
+        return Status.UNREADY
+    return Status.UNANSWERED if one.state == readers.WAITING else None
+
+
+def _list(witnesses: Iterable[record.Witness], programs: _Programs) -> str:
+    """A role may have been renamed since it became a witness."""
+    names = ((one, next(map(observations.format_name, programs.get(one.digest, ())), one.name)) for one in witnesses)
+    return wording.listing(f"{name} on {one.server}" if one.server else name for one, name in names)
+
+
+def _find_rejection(programs: Sequence[readers.Reader]) -> Verdict | None:
+    for state, opening in ((readers.REJECTED, "rejected by"), (readers.CALLBACK_FAILED, "on_change has failed in")):
+        if failed := [one for one in programs if one.state == state]:
+            failed = [one for one in failed if not one.awaits_turn] or failed  # the others have not tried the values
+            first = failed[0]
+            reason = first.reason if state == readers.REJECTED else first.callback_error
+            more = len({observations.describe(one) for one in failed}) - 1
+            others = f" and {wording.count(more, 'other program')}" if more else ""
+            return Verdict(Kind.FAIL, f"{opening} {observations.describe(first)}{others}", reason)
+    return None

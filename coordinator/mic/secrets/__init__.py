@@ -1,6 +1,0 @@
-"""Manages secrets on the coordinator. docs/design/secrets.md explains the design.
-
-In this package, `records` stores secrets, `usage` lists them, `delivery` sends them to servers, and `upkeep`
-re-encrypts them after a key rotation. Outside this package, `mic.config.secret_pins` writes secret versions into
-documents, and `mic.secret_changes.secret_verbs` handles the requests that change secrets.
-"""

@@ -1,1 +1,0 @@
-"""Installs, upgrades and downgrades Tiercast itself. Releases of users' applications belong in `mic.artifacts`."""

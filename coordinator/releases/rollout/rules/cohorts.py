@@ -1,0 +1,218 @@
+"""Assigns servers to the stages of a rollout.
+
+The module also encodes a set of servers compactly. The set must fit into the target, which is the signed message
+that tells servers which revision to run.
+
+The module is pure. Each server belongs to exactly one stage. `document.rollout_settings` defines the syntax of a
+stage.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+import msgspec
+
+from coordinator.state import records
+from tiercast import errors
+from tiercast.api import findings
+from tiercast.common import limits
+from tiercast_core import names
+from tiercast_core.document import rollout_settings
+from tiercast_core.propagation.protocol import effective, objects
+
+REST = rollout_settings.REST
+Early = objects.EarlyServers
+
+
+class AffectedServer(msgspec.Struct, frozen=True):
+    """A server that the change affects."""
+
+    id: names.ServerId
+    name: names.ServerName
+    site: names.SiteName
+    online: bool
+    last: bool = False
+    """Whether the server runs the coordinator, in which case it should not be a canary."""
+    labels: Mapping[str, str] = {}
+    """The server's own labels, merged over those of its site."""
+    active: bool = False
+    """Whether the change affects an active instance on this server. If so, the servers of the standbys should be
+    updated first.
+    """
+    is_bound: bool = False
+    """Whether the server shares a rotated secret, or a new address or port that one application calls in another, and
+    enters its stage with all such servers of its site.
+    """
+
+
+class StageLayout(msgspec.Struct, frozen=True):
+    """The stages into which the servers of one revision are divided."""
+
+    stages: tuple[str, ...] = ()
+    lenient: bool = False
+    """Whether a stage that adds no reachable server is omitted instead of causing an error."""
+    by_site: bool = False
+
+
+_Unit = tuple[AffectedServer, ...]
+"""The servers that enter a stage together: one server, the bound servers of one site, or with `--by site`
+all servers of one site.
+"""
+
+
+def assign_to_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version
+) -> tuple[records.Cohort, ...]:
+    """Assign the affected servers to stages, and return the servers that each stage adds. The last stage is `rest`.
+
+    Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
+    stage are offline. If `layout.lenient` is set, such stages are dropped instead.
+
+    A stage can also be given as a number of servers. If earlier stages already include that many servers, the stage
+    is always dropped.
+    """
+    units = _stage_units(members, version, by_site=layout.by_site)
+    remaining, cohorts = units, list[records.Cohort]()
+    for stage in layout.stages:
+        if stage == REST:
+            break
+        chosen = _matching(stage, units, remaining)
+        servers = tuple(member.id for unit in chosen for member in unit)
+        if any(map(_is_online, chosen)):
+            cohorts.append(records.Cohort(stage, servers))
+            assigned_ids = frozenset(servers)
+            remaining = [unit for unit in remaining if unit[0].id not in assigned_ids]
+        elif not layout.lenient and (":" in stage or not cohorts):
+            raise _unusable_stage_error(stage, units, is_offline=bool(chosen) or ":" not in stage)
+    rest = _standbys_first(remaining, len(remaining))
+    return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
+
+
+def unreachable_stages(layout: StageLayout, members: Collection[AffectedServer], version: names.Version) -> list[str]:
+    """Return the named stages that a lenient layout omits although the change affects their servers."""
+    offline = {selector for member in members if not member.online for selector in _matching_stage_selectors(member)}
+    if not layout.lenient or offline.isdisjoint(layout.stages):
+        return []
+    omitted = offline - {cohort.text for cohort in assign_to_stages(layout, members, version)}
+    return [stage for stage in layout.stages if stage in omitted]
+
+
+def assign_upgrade_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version, leader: str
+) -> tuple[tuple[records.Cohort, ...], int]:
+    """Assign servers to the stages of an upgrade, in which each coordinator has a stage of its own after all other
+    servers, and the `leader` comes last. Also return how many stages come from the layout, before `rest`.
+
+    Servers that are offline cannot prove a stage, so those that would be alone in one follow in the last stage.
+    """
+    others = [member for member in members if not member.last]
+    is_lenient = layout.lenient or not any(member.online for member in others)
+    *canaries, rest = assign_to_stages(msgspec.structs.replace(layout, lenient=is_lenient), others, version)
+    coordinators = sorted((one for one in members if one.last), key=lambda one: (one.name == leader, one.name))
+    later = [rest, *(records.Cohort(f"server:{one.name}", (one.id,)) for one in coordinators)]
+    online = {member.id for member in members if member.online}
+    *earlier, last = [cohort for cohort in later if not online.isdisjoint(cohort.servers)] or [records.Cohort(REST, ())]
+    offline = (server for cohort in later if online.isdisjoint(cohort.servers) for server in cohort.servers)
+    return (*canaries, *earlier, records.Cohort(last.text, (*last.servers, *offline))), len(canaries)
+
+
+def _stage_units(members: Collection[AffectedServer], version: names.Version, *, by_site: bool) -> list[_Unit]:
+    """Group the servers into the units that enter a stage together: single servers, or whole sites.
+
+    The units are sorted by a hash (`effective.position`), so that a large stage can be sent to the servers as a
+    range of hash values instead of a list. Units that run a coordinator come last.
+    """
+    ordered = sorted(members, key=lambda member: _hash_position(version, member.id))
+    grouped: dict[str, list[AffectedServer]] = {}
+    for member in ordered:
+        grouped.setdefault(member.site if by_site or member.is_bound else member.id, []).append(member)
+    units = [tuple(sorted(group, key=lambda member: member.active)) for group in grouped.values()]
+    return sorted(units, key=lambda unit: any(member.last for member in unit))
+
+
+def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
+    """Reorder the servers so that standbys are updated before active instances.
+
+    The order is left unchanged if the stage has too many servers to list by id. Such a stage is encoded as a range
+    of hash values, so its servers must stay sorted by hash.
+    """
+    if stage_size > limits.EARLY_SERVERS:
+        return units
+    return sorted(units, key=lambda unit: (any(member.last for member in unit), unit[0].active))
+
+
+def _hash_position(version: names.Version, server: names.ServerId) -> int:
+    return effective.position(version.generation, version.revision, server)
+
+
+def _is_online(unit: _Unit) -> bool:
+    return any(member.online for member in unit)
+
+
+def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> Sequence[_Unit]:
+    if ":" in stage:
+        matches = [unit for unit in remaining if any(stage in _matching_stage_selectors(member) for member in unit)]
+        return _standbys_first(matches, len(matches))
+    count = int(stage.removesuffix("%"))
+    if stage.endswith("%"):
+        count = math.ceil(sum(map(_is_online, units)) * count / 100)
+    missing = count - (len(units) - len(remaining))
+    return _standbys_first(list(filter(_is_online, remaining)), count)[: max(0, missing)]
+
+
+def _matching_stage_selectors(member: AffectedServer) -> Iterable[str]:
+    return rollout_settings.matching_stages(member.name, member.site, member.labels)
+
+
+def _unusable_stage_error(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors.TiercastError:
+    if is_offline:
+        return errors.ConflictError(
+            f"every server of stage {stage} is offline, so the stage would not test the change",
+            hint="wait until a server reconnects, or remove the stage",
+        )
+    known = {selector for unit in units for member in unit for selector in _matching_stage_selectors(member)}
+    if stage in known:
+        return errors.UsageError(
+            f"stage {stage} adds no server, because earlier stages already include its servers",
+            hint="remove the stage, or list it earlier",
+        )
+    return errors.UsageError(
+        f"stage {stage[:80]} adds no server, because it matches none of the affected servers",
+        hint=findings.suggest(stage[:80], sorted(known), "run `tiercast plan` to see the affected servers"),
+    )
+
+
+def encode_early_servers(
+    version: names.Version,
+    released: Collection[names.ServerId],
+    sites: Mapping[names.ServerId, names.SiteName],
+    optional: Collection[names.ServerId] = (),
+) -> Early:
+    """Encode a set of servers compactly, so that the set can be sent to all servers. The set, `released`, holds the
+    servers that run the new revision before it is active. `sites` maps every affected server to its site.
+
+    A small set is listed by id. A large set is described by whole sites and by a range of hash values
+    (`effective.position`), and only the remaining servers are listed by id. The range may also include servers from
+    `optional` that are not in `released`.
+    """
+    if len(released) <= limits.EARLY_SERVERS:
+        return Early(servers=tuple(sorted(released)))
+    held_back = [server for server in sites if server not in released]
+    below = min(
+        (_hash_position(version, server) for server in held_back if server not in optional),
+        default=effective.POSITIONS,
+    )
+    incomplete = {sites[server] for server in held_back}
+    beyond = sorted(server for server in released if _hash_position(version, server) >= below)
+    return Early(
+        tuple(sorted({sites[server] for server in beyond} - incomplete)),
+        tuple(server for server in beyond if sites[server] in incomplete),
+        below,
+    )
+
+
+def fits_in_target(description: Early) -> bool:
+    """Return whether this selection of servers is small enough for the signed message that tells servers which
+    revision to run (the target).
+    """
+    return len(description.servers) <= limits.EARLY_SERVERS

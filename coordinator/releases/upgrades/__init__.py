@@ -1,0 +1,1 @@
+"""Installs, upgrades and downgrades Tiercast itself. Releases of users' applications belong in `releases.artifacts`."""

@@ -1,0 +1,350 @@
+"""Performs the steps of a staged change. Each step is one transaction, which also stores the change's record.
+
+Invariants:
+
+- A step is taken while the folder is held, and only if the record is still the one for which it was decided.
+- The rows with the state `STAGED` are exactly those of the sites that a running change has reached in early stages,
+  unless another write has changed them, which ends the change.
+"""
+
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from typing import Final, NamedTuple
+
+import anyio.to_thread
+import msgspec
+
+from coordinator.keys import guarded, site_changes
+from coordinator.keyspace import history_recorder, owned_folders, schema_problems, transactions
+from coordinator.keyspace.sites import effects, evaluation, resolution, sections, validation
+from coordinator.keyspace.stages import inverse, record, withdrawals
+from coordinator.request import change_events, context
+from coordinator.state import event_log, keys, records
+from coordinator.store import commands, port
+from tiercast import errors
+from tiercast.api import staged_changes, views
+from tiercast.common import wording
+from tiercast_core import names
+from tiercast_core.document import upward_keys
+from tiercast_core.propagation.keys import site_table
+
+AUTOMATIC: Final = "(automatic revert)"  # in the history; no account can have this name
+EVENT: Final = "settings"
+REFUSALS: Final = (errors.UsageError, errors.TooLargeError, errors.RefusedError, errors.NoSpaceError)
+"""The errors that another attempt at a step would raise too."""
+_STAGED: Final = site_table.State.STAGED
+
+
+class Ending(NamedTuple):
+    """Why a change ends without passing."""
+
+    state: str
+    cause: str
+    reason: str = ""
+    has_timed_out: bool = False
+    account: str = AUTOMATIC
+
+
+class Candidate(NamedTuple):
+    """A valid change of a folder."""
+
+    outcome: evaluation.Outcome
+    keys: tuple[commands.Operation, ...]
+    schema: tuple[commands.Operation, ...]
+
+
+async def evaluate(
+    ctx: context.RequestContext,
+    folder: bytes,
+    content: record.FolderPatch,
+    *,
+    is_return: bool = False,
+    is_checked: bool = True,
+) -> Candidate:
+    """Raises `UsageError` if the result would break a schema, and the errors of `site_changes.evaluate_write`."""
+    space, operations = keyspace(ctx), content.operations(folder)
+    change = guarded.SchemaUpdate(folder, owned_folders.Schema(folder, content.schema)) if content.schema else None
+    schema = change.schema if change else space.owned.schemas.get(folder)
+    if schema is None:
+        raise errors.RefusedError(f"{upward_keys.format_key(folder)} no longer has a schema of its own")
+    items = None if content.sections is None else tuple(sections.Sections(content.sections).by_selector.values())
+    outcome = await site_changes.evaluate_write(ctx, folder, operations, schema, items, is_return=is_return)
+    after, problems = outcome.after, effects.rejected_keys(outcome) if is_checked else []
+    if change and is_checked:
+        await guarded.check_result(space, change, operations, is_complete=not after.sections)
+    if is_checked and not (problems or after.sections):
+        validator = validation.Validator(folder, after.checkers)
+        problems += await anyio.to_thread.run_sync(validator.of_site, after.base.values)
+    if problems:
+        raise schema_problems.error(problems, after.checkers)
+    written = (commands.put(keys.folder_record(keys.KV_SCHEMAS, folder), schema.text),) if change else ()
+    return Candidate(outcome, operations, written)
+
+
+def keyspace(ctx: context.RequestContext) -> transactions.Keyspace:
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    return ctx.kv
+
+
+def count_keys(base: sections.Base) -> int:
+    return sum(not entry.lease for entry in base.entries.values())
+
+
+def find_disturbance(ctx: context.RequestContext, stored: record.Stored, base: sections.Base) -> str:
+    """Return what has happened to a folder since its record was written, or an empty text. For a change that has only
+    its last stage, the keys that it does not write are irrelevant.
+    """
+    owned, folder, own = keyspace(ctx).owned, base.folder, stored.record
+    schema, stored_sections = owned.schemas.get(folder), owned.sections_of(folder)
+    if schema is None or schema.revision > stored.revision:
+        return "another write has changed the schema"
+    if stored_sections.revision > stored.revision or bool(stored_sections) != own.has_sections:
+        return "another write has changed the sections"
+    is_strict = len(own.change.stages) > 1 or own.change.is_written or not stored.is_running
+    for name, entry in base.entries.items():
+        if entry.mod_revision > stored.revision and (name in own.new.values or (is_strict and not entry.lease)):
+            return f"another write has changed {wording.escape_line_breaks(upward_keys.format_key(entry.key))}"
+    has_lost_key = any(value is not None and name not in base.entries for name, value in own.old.values.items())
+    if count_keys(base) != own.key_count if is_strict else has_lost_key:
+        return "another write has deleted a key"
+    return ""
+
+
+def find_ending(ctx: context.RequestContext, stored: record.Stored, base: sections.Base) -> Ending | None:
+    """Return why a running change cannot continue, whatever its programs say."""
+    if stored.record.generation != ctx.state.version.generation:
+        return Ending(staged_changes.WENT_BACK, "the store has been restored")
+    if stored.change.is_written:
+        return None
+    if cause := find_disturbance(ctx, stored, base):
+        return Ending(staged_changes.SUPERSEDED, cause)
+    if not _has_pilots_in_place(ctx, stored):
+        return Ending(staged_changes.WENT_BACK, "the labels or the folders of one of its sites have changed")
+    return None
+
+
+def _has_pilots_in_place(ctx: context.RequestContext, stored: record.Stored) -> bool:
+    """Return whether the sites of the early stages still have the rows that the change has given them."""
+    folder, owned = stored.change.prefix.encode(), keyspace(ctx).owned
+    table, audience = owned.table_of(folder), site_changes.audience(ctx, folder)
+    own = owned.sections_of(folder) if stored.new_sections is None else stored.new_sections
+    return all(
+        audience.is_published
+        and site in audience.sites
+        and (table.row(site).state, table.row(site).selectors) == (_STAGED, own.matching(site, audience.sites[site]))
+        for site in map(names.SiteName, stored.change.reached_sites)
+    )
+
+
+class HeldFolder:
+    """A held folder, in which one step can be taken."""
+
+    def __init__(
+        self,
+        ctx: context.RequestContext,
+        content: evaluation.FolderState,
+        commit: Callable[[transactions.Branches, str], Awaitable[port.TxnResult]],
+    ) -> None:
+        self._ctx, self._commit_held, self.content = ctx, commit, content
+        self._folder, self._owned = content.base.folder, keyspace(ctx).owned
+        self.stored = self._owned.staged.get(self._folder)
+        self.event: tuple[staged_changes.Change, str] | None = None
+
+    @property
+    def running(self) -> record.Stored:
+        assert self.stored is not None, "only a recorded change takes a step"
+        return self.stored
+
+    def find_ending(self) -> Ending | None:
+        return find_ending(self._ctx, self.running, self.content.base)
+
+    async def start(self, new: record.Record) -> None:
+        """Record a change, which replaces the previous one."""
+        if self.stored is not None:
+            last, cause = self.stored.record, f"{new.change.author} has started another staged change"
+            if self.stored.is_running:
+                cause += ", and the values stay in the folder" if last.change.is_written else ""
+                last = last.ended(new.change.started, state=staged_changes.SUPERSEDED, cause=cause)
+            new = new.with_change(earlier=record.outcomes(last.change))
+            new = msgspec.structs.replace(new, withdrawals=withdrawals.keep_latest(last.withdrawals, record.EARLIER))
+        await self._write(new, await anyio.to_thread.run_sync(self._release_pilots))
+        self.event = new.change, f"started with {wording.count(len(new.change.stages), 'stage')}"
+
+    async def deliver(self, new: record.Record, candidate: Candidate) -> None:
+        """Give the change to the sites of the current stage or, in the last stage, write it to the folder."""
+        new = msgspec.structs.replace(new.with_change(is_delivered=True), deliveries=(*new.deliveries, 0))
+        if new.change.is_in_last_stage:
+            await self._write(new, candidate, new.change.author)
+        else:
+            sites = new.change.stages[new.change.stage - 1].sites
+            writes = await anyio.to_thread.run_sync(self._give, sites, candidate.outcome)
+            await self._commit(new, writes, self.content)
+
+    async def complete_stage(self, result: str, notes: tuple[str, ...]) -> None:
+        own = self.running.record
+        change, stages = own.change, list(own.change.stages)
+        stages[change.stage - 1] = msgspec.structs.replace(stages[change.stage - 1], result=result)
+        own = own.with_change(stages=tuple(stages), notes=notes)
+        if change.is_in_last_stage:
+            own = own.ended(self._ctx.clock.wall(), state=staged_changes.PASSED)
+        else:
+            own = own.with_change(stage=change.stage + 1, is_delivered=False)
+        await self._commit(own, (), self.content)
+        self.event = own.change, f"stage {change.stage} of {len(stages)}: {result}"
+
+    async def leave_rejected(self, cause: str, reason: str, notes: tuple[str, ...]) -> None:
+        own = self.running.record.ended(
+            self._ctx.clock.wall(), state=staged_changes.REJECTED, cause=cause, reason=reason, notes=notes,
+            has_problem=True,
+        )  # fmt: skip
+        await self._commit(own, (), self.content)
+        self.event = own.change, f"was written, but has failed: {cause}"
+
+    async def go_back(self, ending: Ending) -> None:
+        own, has_problem = self.running.record, ending.state == staged_changes.WENT_BACK
+        ended = own.ended(
+            self._ctx.clock.wall(), state=ending.state, cause=ending.cause, reason=ending.reason,
+            has_timed_out=ending.has_timed_out, has_problem=has_problem, notes=self._name_offline_servers(),
+        )  # fmt: skip
+        if own.change.is_written:
+            ended = await self._write_inverse(ended, ending.account)
+        else:
+            ended = await self._write_return(ended, await anyio.to_thread.run_sync(self._release_pilots))
+        outcome = "could not go back" if ended.change.state == staged_changes.STUCK else "went back"
+        self.event = ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}"
+
+    async def close_problem(self) -> None:
+        """Record that the folder has changed since its change has failed. The reason could quote a purged value."""
+        await self._commit(self.running.record.with_change(has_problem=False, reason=""), (), self.content)
+
+    async def forget(self) -> None:
+        await self._run((commands.delete(keys.folder_record(keys.KV_STAGED, self._folder)),), "", is_exempt=True)
+
+    async def _write_inverse(self, ended: record.Record, account: str) -> record.Record:
+        content, kept = inverse.invert(self.running.record, self._read_present())
+        notes = (f"kept the later writes to {wording.listing(kept)}",) if kept else ()
+        try:
+            has_changed = bool(find_disturbance(self._ctx, self.running, self.content.base))
+            candidate = await evaluate(self._ctx, self._folder, content, is_return=True, is_checked=has_changed)
+            done = await self._write_return(ended.with_change(notes=(*notes, *ended.change.notes)), candidate, account)
+        except REFUSALS as error:
+            reason = "; ".join(filter(None, (ended.change.reason, f"going back has failed: {error.message}")))
+            done = ended.with_change(state=staged_changes.STUCK, reason=reason, has_problem=True, notes=())
+            await self._commit(done, (), self.content)
+        return done
+
+    async def _write_return(self, ended: record.Record, candidate: Candidate, account: str = "") -> record.Record:
+        reached = set(ended.change.reached_sites)
+        groups = (one for one in candidate.outcome.groups if one.assignment.state is site_table.State.KEPT)
+        if kept := reached.intersection(site for one in groups for site in one.sites):
+            note = (
+                f"the earlier settings are invalid at {effects.format_sites(kept)}, where the change may stay in part"
+            )
+            ended = ended.with_change(notes=(note, *ended.change.notes))
+        if ended.change.state != staged_changes.SUPERSEDED:  # another write obeys a freeze
+            own = self.running.record
+            stages = zip(own.change.stages, own.deliveries, strict=False)
+            firsts = {site: first for stage, first in stages for site in stage.sites}
+            found = await anyio.to_thread.run_sync(
+                withdrawals.find, candidate.outcome, firsts, own.change.revision, own.generation
+            )
+            ended = msgspec.structs.replace(ended, withdrawals=(*ended.withdrawals, *found))
+        await self._write(ended, candidate, account)
+        return ended
+
+    def _read_present(self) -> inverse.Present:
+        """A restore can renumber the keys, so only their values count after one. The history shows deletions."""
+        stored, base, histories = self.running, self.content.base, keyspace(self._ctx).history.index.slots
+        is_comparable = stored.record.generation == self._ctx.state.version.generation
+
+        def later(key: bytes) -> list[bytes]:
+            slots = histories.get(key, ()) if is_comparable else ()
+            return [slot.entry.value or b"" for slot in slots if slot.revision > stored.revision]
+
+        written = {name for name in stored.record.new.values if later(self._folder + name)}
+        for name, entry in base.entries.items():
+            if entry.lease or (is_comparable and entry.mod_revision > stored.revision):
+                written.add(name)
+        schema = self._owned.schemas.get(self._folder)
+        text = None if schema is None or (is_comparable and schema.revision > stored.revision) else schema.text
+        versions = (*later(keys.folder_record(keys.KV_SECTIONS, self._folder)), self.content.sections.text)
+        return inverse.Present(base.values, written, text, versions)
+
+    def _name_offline_servers(self) -> tuple[str, ...]:
+        reached, known = set(self.running.change.reached_sites), self._ctx.convergence
+        offline = sorted(
+            one.name
+            for server, one in known.targets.items()
+            if one.site in reached and self._ctx.settled and not (server in known.facts and known.facts[server].links)
+        )
+        return (f"offline, and may keep the change until they reconnect: {wording.listing(offline)}",) * bool(offline)
+
+    def _give(self, sites: Collection[str], outcome: evaluation.Outcome) -> Sequence[commands.Operation]:
+        table, base, after, assignments = outcome.table, self.content.base, outcome.after, {}
+
+        def differing(selectors: tuple[str, ...]) -> sections.Overrides:
+            own = after.sections.merge(selectors, after.base)
+            return sections.difference(own.over(after.base), base, own.values)
+
+        for name in map(names.SiteName, sites):
+            selectors = after.sections.matching(name, outcome.audience.sites[name])
+            overrides = functools.partial(differing, selectors)
+            assignments[name] = resolution.Assignment(table.row(name), overrides, selectors, _STAGED)
+        following = resolution.resolve(table, base, base, assignments, is_closed=table.is_closed)
+        return list(site_changes.table_writes(self._folder, table, following))
+
+    def _release_pilots(self) -> Candidate:
+        sites, table = site_changes.audience(self._ctx, self._folder), self._owned.table_of(self._folder)
+        return Candidate(evaluation.evaluate(sites, table, self.content, self.content, is_return=True), (), ())
+
+    async def _write(self, new: record.Record, candidate: Candidate, account: str = "") -> None:
+        tables = await anyio.to_thread.run_sync(site_changes.record_writes, candidate.outcome)
+        await self._commit(new, (*candidate.keys, *tables, *candidate.schema), candidate.outcome.after, account)
+
+    async def _commit(
+        self, new: record.Record, writes: Sequence[commands.Operation], after: evaluation.FolderState, account: str = ""
+    ) -> None:
+        new = msgspec.structs.replace(new, key_count=count_keys(after.base), has_sections=bool(after.sections))
+        put = commands.put(keys.folder_record(keys.KV_STAGED, self._folder), msgspec.msgpack.encode(new))
+        await self._run((put, *writes), account, is_exempt=new.change.state != staged_changes.RUNNING)
+
+    async def _run(self, operations: tuple[commands.Operation, ...], account: str, *, is_exempt: bool) -> None:
+        key = keys.folder_record(keys.KV_STAGED, self._folder)
+        same = commands.compare_mod(key, 0 if self.stored is None else self.stored.revision)
+        branches = transactions.Branches(
+            (same,), operations, author=history_recorder.Author(account), ignores_quota=is_exempt
+        )
+        if not (await self._commit_held(branches, "")).succeeded:
+            shown = upward_keys.format_key(self._folder)
+            raise errors.ConflictError(f"{shown} has changed during a step of its staged change", hint="try again")
+        self._ctx.views_changed()
+
+
+@contextlib.asynccontextmanager
+async def hold(
+    ctx: context.RequestContext, folder: bytes, caller: context.Caller | None = None
+) -> AsyncIterator[HeldFolder]:
+    """Hold a folder for one step, and then record the step's event, which is audited if there is a caller."""
+    space = keyspace(ctx)
+    if (stored := space.owned.staged.get(folder)) and stored.is_running and stored.change.is_written:
+        space.fence.note_unknown_outcome()  # so that the hold waits until the history has every earlier write
+    async with space.hold(folder) as commit:
+        held = HeldFolder(ctx, (await site_changes.read_content(space, folder))[0], commit)
+        yield held
+    if held.event is not None:
+        await _announce(ctx, *held.event, caller)
+
+
+async def _announce(
+    ctx: context.RequestContext, change: staged_changes.Change, text: str, caller: context.Caller | None
+) -> None:
+    wall, version = ctx.clock.wall(), ctx.state.version
+    text = f"{wording.escape_line_breaks(upward_keys.format_key(change.prefix.encode()))} by {change.author}: {text}"
+    event = records.Event(wall, EVENT, version, now=change.state, reason=text, author=change.author)
+    await change_events.load_log(ctx)
+    async with ctx.write_lock:
+        await change_events.commit(ctx, context.Change((), ctx.state, caller=caller, detail=text), (event,))
+    if journal := ctx.component(event_log.JournalState).journal:
+        journal.add(views.Event("", EVENT, wall, version, now=change.state, reason=text, author=change.author))
+    ctx.views_changed()

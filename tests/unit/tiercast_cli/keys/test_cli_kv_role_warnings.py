@@ -1,0 +1,87 @@
+"""`kv apply` warns of keys that a role with `settings` cannot take."""
+
+import msgspec
+import pytest
+
+from tests.support import builders, mic_world, site_world
+from tiercast.api import base
+from tiercast.common import limits
+from tiercast_core.document import model
+from tiercast_core.settings import settings_variables
+
+pytestmark = pytest.mark.anyio
+CITIES = "fee: {Москва: 5, Казань: 6}"
+
+
+class Params(builders.ProcessParams, frozen=True):
+    settings: str | None = None
+    settings_json: str | None = None
+
+
+@pytest.fixture
+async def world(tmp_path, monkeypatch):
+    """The sites b1 and b3 take `till/` as separate variables, and b2 takes it as JSON."""
+    process = msgspec.structs.replace(builders.CATALOGUE["process"], params=Params)
+    monkeypatch.setattr(builders, "CATALOGUE", {**builders.CATALOGUE, "process": process})
+    monkeypatch.chdir(tmp_path)
+    plain = msgspec.json.decode(model.canonical(site_world.document(site_world.COUNTRIES)))
+    for site, more in (("b1", {}), ("b2", {"settings_json": "NODE_CONFIG"}), ("b3", {})):
+        plain["roles"][f"till-{site}"] = {"type": "process", "params": {"command": ["a"], "settings": "till/", **more}}
+        plain["structure"][site][f"{site}-a"].append(f"till-{site}")
+    async with (made := site_world.World()).leader():
+        source = base.Source(files=(mic_world.file(msgspec.convert(plain, model.Document)),))
+        await made.call(base.Verb.APPLY, base.Apply(source=source))
+        yield made
+
+
+def role_warnings(done):
+    assert done.exit == 0, done
+    return [line for line in done.stderr.splitlines() if line.startswith("warning: for the role")]
+
+
+async def dry_run(world, text, prefix="till/"):
+    return await world.tiercast("kv", "apply", "-", prefix, "--dry-run", stdin=text.encode())
+
+
+@pytest.mark.parametrize(
+    ("text", "prefix", "expected"),
+    [
+        ("tax: 19", "till/", None),
+        (CITIES, "other/", None),
+        (CITIES, "till/", "fee/Казань and fee/Москва would both set"),
+        (f"till: {{{CITIES}}}", "/kv/", "fee/Казань and fee/Москва would both set"),
+        ("fee: {Köln: 5}", "till/", "outside ASCII: fee/Köln"),
+        ("banner: null", "till/", "the text null"),
+    ],
+)
+async def test_a_dry_run_without_a_schema_names_the_roles_and_the_keys(world, text, prefix, expected):
+    found = role_warnings(await dry_run(world, text, prefix))
+    assert [expected in one and "roles till-b1, till-b3," in one for one in found] == [True] * bool(expected)
+
+
+async def test_an_oversized_value_concerns_both_kinds_of_roles(world):
+    found = role_warnings(await dry_run(world, "logo: " + "x" * settings_variables.VARIABLE_BYTES))
+    assert [("too large" in one, "till-b2" in one) for one in found] == [(True, False), (True, True)]
+
+
+async def test_a_subfolder_is_checked_with_the_other_keys_only_for_a_token_that_may_read_them(world):
+    await world.tiercast("kv", "put", "till/db_port", "1")
+    (warning,) = role_warnings(await dry_run(world, "port: 2", "till/db/"))
+    assert "db/port and db_port" in warning
+    world.user = await world.account("ci", "kv:/kv/till/db/:rw")
+    assert role_warnings(await dry_run(world, "port: 2", "till/db/")) == []
+
+
+async def test_each_role_is_checked_with_the_values_of_its_site(world):
+    schema = {"properties": {"zip": {"type": "string"}, "fee": {"additionalProperties": {"type": "integer"}}}}
+    sections = "label:country=fr:\n  fee: {Казань: 6}\nsite:b1:\n  fee: !reset\nsite:b2:\n  zip: '12345'\n"
+    done = await world.kv_apply("zip: AB1\nfee: {Москва: 5}", sections, "--dry-run", schema=schema)
+    collision, as_json = role_warnings(done)
+    assert ("role till-b2," in as_json, as_json.endswith(": zip")) == (True, True)
+    assert ("role till-b3," in collision, "would both set" in collision) == (True, True)
+
+
+async def test_a_folder_that_is_too_large_to_check_is_still_applied(world, monkeypatch):
+    monkeypatch.setattr(limits, "KV_CHECKED_KEYS", 1)
+    done = await dry_run(world, "a: 1\nb: 2")
+    assert (done.exit, "it is not known" in done.stderr) == (0, True)

@@ -1,0 +1,502 @@
+"""Staged changes of settings, from the commands to what the coordinator publishes."""
+
+import json
+
+import msgspec
+import pytest
+from aetcd.rpc import rpc_pb2
+
+from coordinator.api.etcd import forwarded_writes
+from coordinator.keyspace.stages import verdicts, withdrawals
+from coordinator.request import change_events
+from coordinator.settings import server_readers
+from coordinator.status.problems import of_site_values, of_staged_settings
+from coordinator.store import commands
+from tests.support import conditions, site_world, staged_world
+from tiercast.api import base, holds, kv, readers, staged_changes
+from tiercast.common import limits
+from tiercast_cli.keys.settings import kv_readers, kv_stages
+from tiercast_core.propagation.keys import messages
+
+pytestmark = pytest.mark.anyio
+V, WRONG, BASE, SECTIONS = base.Verb, staged_world.WRONG, site_world.BASE, site_world.SECTIONS
+STAGES = ("--stages", "site:b1,3,rest", "--stage-time", "0s")
+HELLO, UNLUCKY = BASE.replace("Welcome", "Hello"), BASE.replace("Welcome", f"'{WRONG}'")
+WELCOME = ["Welcome", None, "Welcome", "Welcome", "Welcome"]
+WIDER = site_world.SCHEMA | {"properties": site_world.SCHEMA["properties"] | {"theme": {"type": "string"}}}
+
+
+@pytest.fixture
+async def stopped(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(kv_stages, "RETURN_S", 0.0)
+    made = staged_world.World(monkeypatch)
+    async with made.leader():
+        await made.label(staged_world.COUNTRIES)
+        assert (await made.kv_apply()).exit == 0
+    return made
+
+
+@pytest.fixture
+async def world(stopped):
+    async with stopped.leader():
+        await stopped.served.ctx.kv.load_schemas()
+        yield stopped
+
+
+def problems(world):
+    return [f"{one.summary}: {one.cause}" for one in of_staged_settings.find_problems(world.served.ctx)]
+
+
+def pause_at(world, paused, **wanted):
+    world.pauses_at = lambda site, values: site == paused and wanted.items() <= values.items()
+
+
+async def test_a_good_change_passes_its_stages_and_reaches_the_folder_last(world):
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES)
+    assert (done.exit, done.out.splitlines()[2:-1]) == (0, [
+        "stage 1 of 3 (site:b1, 0s): 1 site (b1)",
+        "stage 2 of 3 (3, 0s): 2 sites (b3, b4)",
+        "stage 3 of 3 (rest, 0s): 2 sites (b5, central) and the clients of the coordinator",
+        "left for the last stage (without a reporting program): central",
+        "stage 1 of 3: 1 program at 1 site has accepted, and was healthy for 0s",
+        "stage 2 of 3: 2 programs at 2 sites have accepted, and were healthy for 0s",
+        "stage 3 of 3: 4 programs at 4 sites have accepted, and were healthy for 0s",
+        "no program has confirmed at central",
+    ])  # fmt: skip
+    assert await world.everywhere("banner") == ["Hello", None, "Hello", "Hello", "Hello"]
+    assert (await world.changes("till/banner"))[0] == ("Hello", "admin")
+    assert (await world.kv_apply(HELLO, SECTIONS, *STAGES)).out == "no changes\n"
+
+
+async def test_a_wrong_value_stops_at_the_pilot_and_a_revert_in_git_closes_the_problem(world):
+    done = await world.kv_apply(UNLUCKY, SECTIONS, *STAGES)
+    assert (done.exit, done.out.splitlines()[-2:]) == (5, [
+        "stage 1 of 3: rejected by till on b1-a: 13 is unlucky",
+        "went back at 1 site; 4 sites never received the change",
+    ])  # fmt: skip
+    assert await world.everywhere("banner") == WELCOME
+    assert [site for site, seen in world.seen.items() if any(WRONG in one.values() for one in seen)] == ["b1"]
+    assert problems(world) == ["a change of the settings in till/ by admin went back: rejected by till on b1-a"]
+    assert "13 is unlucky" in (await world.tiercast("kv", "readers", "till/")).stderr
+    assert "by admin went back: rejected" in (await world.tiercast("kv", "history", "till/", "--prefix")).stderr
+    assert (await world.kv_apply(BASE, SECTIONS, *STAGES)).exit == 0
+    assert problems(world) == []
+
+
+async def test_a_wrong_value_of_another_country_is_tried_in_the_first_stage(world):
+    done = await world.kv_apply(HELLO, SECTIONS.replace("20", WRONG), *STAGES)
+    assert (done.exit, world.change.stage, world.change.reached_sites) == (5, 1, ["b1", "b3"])
+    assert await world.everywhere("tax") == ["19", "19", "20", "20", "19"]
+
+
+async def test_the_first_stage_tries_the_own_values_of_a_few_sites_but_not_of_many(world):
+    done = await world.kv_apply(HELLO, SECTIONS.replace("6", WRONG), *STAGES)
+    assert (done.exit, world.change.stage, world.change.reached_sites) == (5, 1, ["b1", "b2"])
+    many = SECTIONS + "".join(f"site:b{number}: {{tills: {number}}}\n" for number in (3, 4, 5))
+    done = await world.kv_apply(HELLO, many, "--stages", "site:b1,rest", "--dry-run")
+    assert "left for the last stage (with values that no earlier stage tries): b3, b4, b5" in done.out
+
+
+async def test_the_sites_whose_values_no_early_stage_can_try_are_named(world):
+    world.offline = {"b3", "b4"}
+    done = await world.kv_apply(HELLO, SECTIONS.replace("20", WRONG), *STAGES, "--dry-run")
+    assert "left for the last stage (with values that no earlier stage tries): b3, b4" in done.out.splitlines()
+
+
+async def test_a_replaced_pilot_is_named_and_require_pilot_writes_nothing(world):
+    world.offline = {"b1"}
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run")
+    assert done.out.splitlines()[2:4] == [
+        "stage 1 of 3 (site:b1, 0s): no site",
+        "added to stage 1, to try values that would otherwise be untried: 1 site (b3)",
+    ]
+    assert (
+        "warning: no site of the stage site:b1 can try the change (offline: b1); b3 will try it instead" in done.stderr
+    )
+    for stages in ("site:b1,rest", "site:b3,site:b1,rest"):
+        done = await world.kv_apply(HELLO, SECTIONS, "--stages", stages, "--require-pilot")
+        assert (done.exit, "offline: b1" in done.stderr, world.change) == (4, True, None)
+    assert (await world.kv_apply(HELLO, SECTIONS, "--stages", "1,rest", "--require-pilot")).exit == 64
+    world.offline = set()
+    assert (await world.kv_apply(HELLO, SECTIONS, *STAGES, "--require-pilot")).exit == 0
+
+
+async def test_a_pilot_that_the_change_does_not_affect_is_replaced_with_a_warning(world):
+    done = await world.kv_apply(BASE, SECTIONS.replace("20", "21"), *STAGES, "--require-pilot", "--dry-run")
+    assert (done.exit, "affects no site of the stage site:b1; b3 will try it" in done.stderr) == (0, True)
+
+
+async def test_a_reader_sees_the_stages_and_can_neither_start_nor_abort(world):
+    world.offline, world.user = {"b1"}, await world.account("ci", "kv:/kv/till/:r")
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run", "-o", "json")
+    planned = json.loads(done.out)["staged"]
+    assert (planned["stages"][0]["sites"], planned["left_for_last"]["offline"]) == (["b3"], ["b1"])
+    assert (await world.kv_apply(HELLO, SECTIONS, *STAGES)).exit == 9
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"), "not_allowed")
+    assert world.change is None
+
+
+async def test_only_a_reader_of_the_whole_folder_sees_reasons_and_values(world):
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    found = await world.call(V.KV_STAGED, staged_changes.ReadChange(prefix="till/", values=True))
+    assert [(one["old"], one["new"]) for one in found["change"]["values"]] == [("Welcome", "Hello")]
+    await conditions.eventually(lambda: "b1-a" in world.change.waits_for)
+    status = (await world.tiercast("status")).out
+    assert "settings in till/ by admin: stage 1 of 3, waiting for an answer from till on b1-a" in status
+    await world.start({"banner": WRONG})
+    await world.end()
+    log = await change_events.load_log(world.served.ctx)
+    await conditions.eventually(lambda: any(one.now == "went_back" for _, one in log.events()))
+    events = (await world.tiercast("events", "--since", "1h")).out
+    assert "staged change of till/ by admin: went back in stage 1 of 3: rejected by till on b1-a\n" in events
+    world.user = await world.account("printer", "kv:/kv/till/printer/:r")
+    await world.call(V.KV_STAGED, staged_changes.ReadChange(prefix="till/printer/"), "not_allowed")
+    assert "unlucky" not in (await world.tiercast("kv", "readers", "till/printer/", "-o", "json")).out
+
+
+@pytest.mark.parametrize(
+    ("words", "how", "code"),
+    [
+        (("--stages", "label:ring=pilot"), {}, 64),
+        (("--stages", "rest,1"), {}, 64),
+        (("--stages", ""), {}, 64),
+        (("--stage-time", "1s"), {}, 64),
+        (("--auto-revert",), {"prefix": "flags/new/"}, 4),
+    ],
+)
+async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, code):
+    await world.stored()
+    before = (await world.store.scan(b"/kv")).items
+    assert (await world.kv_apply(HELLO + "tax: 1\n", None, *words, **how)).exit == code
+    assert (await world.store.scan(b"/kv")).items == before
+
+
+async def test_stages_need_a_published_folder_and_a_reporting_site(world):
+    world.offline = set(staged_world.BRANCHES)
+    assert "offline: b1, b3" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
+    await world.label(staged_world.COUNTRIES, publish=("flags/",))
+    assert "not published" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
+
+
+async def test_a_freeze_rejects_a_staged_change_and_other_applies_warn(world):
+    await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
+    assert (await world.kv_apply(HELLO, SECTIONS, "--auto-revert")).exit == 4
+    done = await world.kv_apply(HELLO, SECTIONS)
+    assert (done.exit, "wait for the thaw" in done.stderr) == (0, True)
+
+
+async def test_a_silent_pilot_times_out(world, monkeypatch):
+    monkeypatch.setattr(verdicts, "GRACE_S", 0.0)
+    pause_at(world, "b1", banner="Hello")
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES)
+    assert (done.exit, "timed out waiting for an answer from till on b1-a" in done.out) == (6, True)
+    assert "correct the settings" not in done.stderr
+    assert await world.everywhere("banner") == WELCOME
+
+
+@pytest.mark.parametrize("write", ["same value", "other key", "deletion", "apply", "empty apply", "other change"])
+async def test_any_other_write_ends_an_early_stage_and_fails_the_command(world, write):
+    pause_at(world, "b1", banner="Hello")
+    async with world.command(HELLO, SECTIONS, *STAGES) as results:
+        await world.reach(1)
+        assert await world.everywhere("banner") == ["Hello", *WELCOME[1:]]
+        await {
+            "same value": lambda: world.put("till/banner", "Welcome"),
+            "other key": lambda: world.put("till/printer/port", "usb1"),
+            "deletion": lambda: world.call(V.KV_DELETE, kv.Delete(key="till/tills")),
+            "apply": lambda: world.kv_apply(BASE, SECTIONS.replace("19", "7")),
+            "empty apply": lambda: world.kv_apply(BASE, SECTIONS),
+            "other change": lambda: world.start({"tills": "3"}),
+        }[write]()
+    await world.end()
+    assert (results[0].exit, await world.everywhere("banner"), problems(world)) == (11, WELCOME, [])
+
+
+@pytest.mark.parametrize(
+    ("values", "sections", "key", "count"),
+    [
+        ({"tills": "3"}, None, "tills", 1),
+        ({"banner": "Hello"}, None, "tills", 1),
+        ({"banner": "Hello"}, None, "banner", 1),
+        ({"tax": "7"}, {"site:b2": {"tills": "6"}}, "tax", 6),
+    ],
+)
+async def test_an_urgent_fix_counts_only_the_sites_that_it_will_not_reach(world, values, sections, key, count):
+    world.pauses_at = lambda site, own: site == "b1" and values.items() <= own.items()
+    await world.start(values, sections=sections)
+    await world.reach(1)
+    done = await world.call(V.KV_PUT, kv.Put(key=f"till/{key}", value="5"))
+    await world.end()
+    spared = [site for site in staged_world.COUNTRIES if (await world.at(site)).get(key) != "5"]
+    assert done["overriding_sites"] == len(spared) == count
+
+
+@pytest.mark.parametrize(
+    ("words", "ends"),
+    [
+        ("put till/tills 5", True),
+        ("del till/tills", True),
+        ("del til --prefix --yes", True),
+        ("put till/printer/port usb1 --ttl 10m", False),
+        ("put flags/new 1", False),
+    ],
+)
+async def test_a_plain_write_says_that_it_ends_a_staged_change(world, words, ends):
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    done = await world.tiercast("kv", *words.split())
+    assert (done.exit, "till/ had a staged change" in done.stderr) == (0, ends)
+    assert (await world.end() if ends else world.change).state == ("superseded" if ends else "running")
+
+
+async def test_a_key_with_a_lease_a_new_site_and_a_repetition_end_nothing(world):
+    pause_at(world, "b1", banner="Hello")
+    first = await world.start({"banner": "Hello"})
+    await world.reach(1)
+    await world.put("till/printer/port", "usb1", ttl_s=600.0)
+    await world.label(staged_world.COUNTRIES | {"b6": "fr"})
+    assert (await world.start({"banner": "Hello"}))["change"]["id"] == first["change"]["id"]
+    await world.call(V.KV_PURGE, kv.Purge(key="till/banner"), "refused")
+    pause_at(world, "")
+    assert (await world.end()).state == "passed"
+    assert (await world.at("b6"))["banner"] == "Hello"
+
+
+async def test_a_relabelled_pilot_goes_back(world):
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    await world.label(staged_world.COUNTRIES | {"b1": "fr"})
+    assert (await world.end()).state == "went_back"
+    assert await world.at("b1") == {"tax": "20", "tills": "2", "banner": "Welcome"}
+
+
+@pytest.mark.parametrize("stages", [("site:b1",), ()])
+async def test_a_site_that_a_new_label_has_made_invalid_goes_back_to_its_own_values(world, stages):
+    pause_at(world, "b1", banner="Hello")
+    sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "20"}}
+    await world.start({"banner": "Hello", "printer/port": "usb1"}, stages, sections=sections)
+    await world.reach(1)
+    await world.label(staged_world.COUNTRIES | {"b1": "es"})
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
+    assert await world.at("b1") == await world.at("b5") == {"tax": "19", "tills": "2", "banner": "Welcome"}
+    assert [one.cause for one in of_site_values.find_problems(world.served.ctx)] == [
+        "the earlier values stay in use at site b1"
+    ]
+
+
+@pytest.mark.parametrize("has_later_write", [False, True])
+async def test_a_change_goes_back_although_it_has_added_the_section_of_a_new_site(world, has_later_write):
+    await world.label(staged_world.COUNTRIES | {"b6": "es"})
+    pause_at(world, "b1", banner="Hello")
+    sections = {f"label:country={one}": {"tax": tax} for one, tax in (("de", "19"), ("fr", "20"), ("es", "21"))}
+    await world.start({"banner": "Hello", "printer/port": "usb1"}, (), sections=sections)
+    await world.reach(1)
+    if has_later_write:
+        await world.put("till/tills", "2")
+    done = await world.tiercast("kv", "abort", "till/")
+    assert (done.exit, "invalid at site b6" in done.out, await world.everywhere("banner")) == (0, True, WELCOME)
+    assert await world.at("b6") == {"tax": "21", "tills": "2", "banner": "Welcome"}
+
+
+async def test_a_change_is_stuck_if_a_later_write_makes_the_earlier_values_of_its_sites_invalid(world):
+    schema = site_world.SCHEMA | {
+        "if": {"properties": {"tills": {"const": 9}}},
+        "then": {"properties": {"tax": {"maximum": 8}}},
+    }
+    assert (await world.kv_apply(schema=schema)).exit == 0
+    pause_at(world, "b1", tax="7")
+    await world.start({}, (), sections={"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "8"}})
+    await world.reach(1)
+    await world.put("till/tills", "9")
+    assert ((await world.tiercast("kv", "abort", "till/")).exit, world.change.state) == (5, "stuck")
+
+
+async def test_a_new_leader_continues_the_change(stopped):
+    pause_at(stopped, "b3", banner="Hello")
+    async with stopped.leader():
+        await stopped.start({"banner": "Hello"})
+        await stopped.reach(2)
+    pause_at(stopped, "")
+    async with stopped.leader():
+        assert (await stopped.end()).state == "passed"
+
+
+@pytest.mark.parametrize("stages", [(), ("1",)])
+async def test_a_change_goes_back_after_a_restore_that_has_renumbered_the_keys(stopped, stages):
+    pause_at(stopped, "b1", banner="Hello")
+    async with stopped.leader():
+        await stopped.start({"banner": "Hello"}, stages)
+        await stopped.reach(1)
+        earlier = msgspec.structs.replace(stopped.served.ctx.kv.owned.staged[b"/kv/till/"].record, generation=0)
+    await stopped.write_directly(commands.put(b"/kv-staged/till/", msgspec.msgpack.encode(earlier)))
+    await stopped.write_directly(commands.put(b"/kv/till/banner", (await stopped.values("till/"))["banner"].encode()))
+    async with stopped.leader():
+        assert ((await stopped.end()).cause, await stopped.everywhere("banner")) == (
+            "the store has been restored",
+            WELCOME,
+        )
+
+
+async def test_the_last_stage_takes_back_the_schema_and_the_sections_although_the_quota_is_full(world, monkeypatch):
+    pause_at(world, "b1", theme=WRONG)
+    world.offline = {"b2", "b3", "b4", "b5"}
+    changed = SECTIONS.replace("19", "7")
+    async with world.command(f"banner: Hi\ntheme: '{WRONG}'\n", changed, "--auto-revert", schema=WIDER) as results:
+        await world.reach(1)
+        assert await world.at("b5") == {"tax": "7", "banner": "Hi", "theme": WRONG}
+        monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 1)
+        pause_at(world, "")
+    assert (results[0].exit, "schema goes back too" in results[0].stderr) == (5, True)
+    assert await world.at("b5") == {"tax": "19", "tills": "2", "banner": "Welcome"}
+    assert await world.schemas("till/") == {"/kv/till/": site_world.SCHEMA}
+    assert (await world.changes("till/banner"))[0] == ("Welcome", "(automatic revert)")
+    monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 10**8)
+    await world.put("till/tills", "3")
+    await conditions.eventually(lambda: not problems(world))
+
+
+async def test_going_back_keeps_every_later_write(world):
+    world.pauses_at = lambda _site, values: "printer/paper" in values
+    sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "8"}}
+    await world.start({"banner": "Hi", "tills": None, "printer/paper": "A4"}, (), sections=sections)
+    await world.reach(1)
+    later = "label:country=de: {tax: 7}\nlabel:country=fr: {tax: 9}\n"
+    assert (await world.kv_apply("banner: Hi\nprinter: {paper: A4}\n", later)).exit == 0
+    await world.put("till/banner", "Hi")
+    await world.put("till/tills", "9")
+    await world.call(V.KV_DELETE, kv.Delete(key="till/tills"))
+    done = await world.tiercast("kv", "abort", "till")
+    assert (done.exit, "later writes to banner, tills, the section label:country=fr" in done.out) == (0, True)
+    assert await world.values("till/") == {"banner": "Hi"}
+    assert await world.everywhere("tax") == ["19", "19", "9", "9", "19"]
+    assert await world.at("b2") == {"tax": "19", "tills": "6"}
+    assert (problems(world), (await world.tiercast("kv", "abort", "till/")).exit) == ([], 4)
+
+
+async def test_an_abort_names_the_programs_that_have_not_gone_back(world, monkeypatch):
+    class Survey(server_readers.Survey):
+        def programs(self):
+            for site in ("b1", "b3"):
+                place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "postponed": "it is busy"}
+                yield readers.Reader(prefix="/kv/till/", program="till", pid=1, state="waiting", **place)
+
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    monkeypatch.setattr(server_readers, "Survey", Survey)
+    done = await world.tiercast("kv", "abort", "till/")
+    assert (done.exit, done.stderr) == (0, "warning: till on b1-a may still run the withdrawn values: it is busy\n")
+
+
+@pytest.mark.parametrize(("target", "field"), [("MOD", "mod_revision"), ("VERSION", "version")])
+async def test_compare_and_swap_works_at_the_pilots_etcd_port_after_going_back(world, target, field):
+    async def swap(site):
+        condition = rpc_pb2.Compare(key=b"till/printer/port", target=target, **{field: getattr(seen, field)})
+        put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=condition.key, value=b"usb1"))
+        request = rpc_pb2.TxnRequest(compare=[condition], success=[put]).SerializeToString()
+        write, parts = messages.Write("Txn", request, world.token.text, ""), forwarded_writes.UnsentResponseParts()
+        written = await forwarded_writes.execute_write(world.served, parts, write, site)
+        return written.status or rpc_pb2.TxnResponse.FromString(written.response).succeeded
+
+    await world.put("till/printer/port", "usb0")
+    await world.start({"printer/port": WRONG})
+    await world.end()
+    seen = (await world.snapshot("b1")).get(b"/kv/till/printer/port")
+    assert [await swap(site) for site in ("b3", "b1", "b1")] == [False, True, False]
+
+
+@pytest.mark.parametrize(("stages", "sites"), [(("site:b1",), ["b1"]), ((), ["b1", "b5"])])
+async def test_a_frozen_site_learns_at_which_revisions_it_has_had_withdrawn_values(world, stages, sites):
+    pause_at(world, "b1", tax="7")
+    sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "20"}}
+    await world.start({}, stages, sections=sections)
+    await world.reach(1)
+    first = (await world.snapshot("b1")).get(b"/kv/till/tax").mod_revision
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
+    end = (await world.snapshot("b1")).get(b"/kv/till/tax").mod_revision
+    await world.start({"banner": "Hello"}, ())
+    assert (await world.end()).state == "passed"
+    known = world.served.ctx.kv.owned.staged[b"/kv/till/"].record.withdrawals
+    generation, frozen = world.served.ctx.state.version.generation, {"b1", "b3", "b5"}
+    expected = dict.fromkeys(sites, (messages.Withdrawal("/kv/till/", first, end),))
+    assert withdrawals.by_frozen_site(known, frozen, generation) == expected
+    assert withdrawals.by_frozen_site(known, frozen, generation + 1) == {}
+
+
+async def test_a_problem_opens_if_the_earlier_schema_forbids_a_later_write(world):
+    world.pauses_at = lambda _site, values: values.get("banner") == WRONG
+    await world.start({"banner": WRONG}, (), schema=WIDER)
+    await world.reach(1)
+    await world.put("till/theme", "dark")
+    pause_at(world, "")
+    assert (await world.end()).state == "stuck"
+    assert (await world.values("till/"), "could not go back" in problems(world)[0]) == (
+        {"banner": WRONG, "tills": "2", "theme": "dark"}, True,
+    )  # fmt: skip
+
+
+async def test_a_program_that_already_rejected_cannot_stop_a_change(world):
+    assert (await world.kv_apply(BASE, SECTIONS.replace("20", WRONG))).exit == 0
+    done = await world.kv_apply(HELLO, SECTIONS.replace("20", WRONG), *STAGES)
+    assert (done.exit, "(not healthy): b3, b4" in done.out, "stays in the folder" in done.out) == (5, True, True)
+    assert await world.everywhere("banner") == ["Hello", None, "Hello", "Hello", "Hello"]
+
+
+@pytest.mark.parametrize("options", [STAGES, ("--auto-revert", "--stage-time", "0s")])
+async def test_a_fix_passes_although_every_program_rejects_the_present_values(world, options):
+    await world.put("till/printer/port", WRONG)
+    assert (await world.kv_apply(BASE, SECTIONS, *options, "--dry-run")).exit == 0
+    done = await world.kv_apply(BASE, SECTIONS, *options)
+    assert (done.exit, "5 programs at 5 sites have accepted" in done.out) == (0, True)
+    assert await world.everywhere("printer/port") == [None] * 5
+
+
+async def test_a_fix_that_is_rejected_too_stops_at_the_pilot(world, monkeypatch):
+    monkeypatch.setattr(verdicts, "GRACE_S", 0.0)
+    await world.put("till/banner", WRONG)
+    done = await world.kv_apply(UNLUCKY.replace("2", "3"), SECTIONS, *STAGES)
+    awaited = "an acceptance by till on b1-a (the previous values were rejected too)"
+    assert (done.exit, done.out.splitlines()[-2:]) == (6, [
+        f"stage 1 of 3: timed out waiting for {awaited}: 13 is unlucky",
+        "went back at 1 site; 4 sites never received the change",
+    ])  # fmt: skip
+
+
+async def test_a_change_that_only_programs_without_a_veto_reject_stays_and_fails(world):
+    await world.put("till/printer/port", WRONG)
+    wrong = BASE + f"printer: {{paper: '{WRONG}'}}\n"
+    done = await world.kv_apply(wrong, SECTIONS, "--auto-revert", "--stage-time", "0s")
+    assert (done.exit, done.out.splitlines()[-3:-1]) == (5, [
+        "stage 1 of 1: rejected by till on b1-a and 4 other programs: 13 is unlucky",
+        "the change stays in the folder, because no failing program had confirmed the previous values",
+    ])  # fmt: skip
+    assert await world.everywhere("printer/paper") == [WRONG] * 5
+    history = await world.tiercast("kv", "history", "till/", "--prefix")
+    assert ["was written, but has failed: rej" in one for one in (history.stderr, *problems(world))] == [True, True]
+    assert ((await world.tiercast("kv", "abort", "till/")).exit, problems(world)) == (0, [])
+
+
+async def test_repeating_a_change_that_stayed_fails_until_the_programs_accept_it(world, monkeypatch):
+    async def repeat():
+        return await world.kv_apply(wrong, SECTIONS, "--auto-revert", "--stage-time", "0s")
+
+    await world.put("till/printer/port", WRONG)
+    wrong = f"{BASE}printer: {{paper: '{WRONG}'}}\n"
+    assert (await repeat()).exit == 5
+    codes = iter((5, 0))
+    monkeypatch.setattr(kv_readers, "await_programs", lambda *_: next(codes))
+    assert ((await repeat()).exit, len(problems(world))) == (5, 1)
+    assert ((await repeat()).exit, problems(world)) == (0, [])
+
+
+async def test_a_rewind_can_be_staged(world):
+    before = (await world.store.scan(b"/kv")).revision
+    assert (await world.kv_apply(HELLO, SECTIONS)).exit == 0
+    done = await world.tiercast("kv", "revert", "till/", "--prefix", "--to", str(before), "--yes", *STAGES)
+    assert (done.exit, "stage 2 of 3" in done.out, await world.everywhere("banner")) == (0, True, WELCOME)
+    assert (await world.tiercast("kv", "revert", "till/banner", "--auto-revert")).exit == 64

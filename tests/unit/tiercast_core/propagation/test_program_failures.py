@@ -1,0 +1,136 @@
+"""Which reports count as the failure of a program."""
+
+import itertools
+
+import pytest
+
+from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table
+
+FOLDER = "/kv/shop/"
+
+
+class Processes:
+    def __init__(self):
+        self.table, self.now, self._numbers = reader_table.Table(), 0.0, itertools.count()
+
+    def report(self, name, host="a", **fields):
+        self.now += 1
+        fields = {"revision": 0 if fields.get("closed") else 7, "keys": 1} | fields
+        ack = readers.Ack(prefix=FOLDER, id=name, number=next(self._numbers), host=host, program="shop", **fields)
+        return self.table.report("team", ack, self.now, name)
+
+    def end(self, name, how="last report", host="a"):
+        if how == "last report":
+            self.report(name, host, closed=True)
+        elif how == "connection":
+            self.table.disconnect(name, by_client=True, now=self.now)
+        else:
+            self.table.end(("team", FOLDER, name), self.now)
+
+    def listed(self):
+        found = self.table.find({FOLDER: reader_table.FolderSummary(7, 7, 1)}, self.now)
+        return [one.describe(self.now) for one in found]
+
+    def counts(self):
+        """Return the highest numbers of failures and of replacements on any host."""
+        found = [*self.listed(), *self.table.find_ended(FOLDER, self.now)]
+        return max(len(one.failed_ago_s) for one in found), max(len(one.replaced_ago_s) for one in found)
+
+
+@pytest.fixture
+def processes():
+    return Processes()
+
+
+@pytest.mark.parametrize("how", ["last report", "connection", "agent"])
+def test_each_successor_on_the_same_host_is_a_failure_which_stays_known_without_a_process(processes, how):
+    for name in "abc":
+        processes.report(name)
+        processes.end(name, how)
+    assert processes.counts() == (2, 0)
+    assert [one.state for one in processes.table.find_ended(FOLDER, processes.now)] == ["failed"]
+    processes.table.expire(processes.now + reader_table.FORGET_S)
+    assert not list(processes.table.find_ended(FOLDER, processes.now))
+
+
+@pytest.mark.parametrize("how", ["last report", "connection", "agent"])
+def test_a_failure_dates_from_the_end_of_the_process_and_not_from_its_successor(processes, how):
+    processes.report("a")
+    processes.now += 10
+    processes.end("a", how)
+    processes.now += 29
+    processes.report("b")
+    assert [one.failed_ago_s for one in processes.listed() if one.running_s == 0] == [(30.0,)]
+
+
+def test_the_last_report_tells_an_exit_from_an_exception_and_from_a_signal(processes):
+    for name, last in {"a": {}, "b": {"callback_error": "KeyError"}, "c": None}.items():
+        processes.report(name)
+        processes.end(name, "connection")  # which can overtake the last report
+        if last is not None:
+            processes.report(name, closed=True, **last)
+    processes.report("d")
+    exited, raised, killed = processes.listed()[-1].failure_causes
+    assert ("exited by itself" in exited, raised.endswith("with KeyError"), "killed" in killed) == (True, True, True)
+
+
+def test_the_usual_ends_of_a_worker_do_not_displace_its_crashes(processes):
+    for number in range(60):
+        processes.report(str(number))
+        processes.end(str(number), "agent" if number in {5, 30} else "last report")
+    (ended,) = processes.table.find_ended(FOLDER, processes.now)
+    assert ["killed" in one for one in ended.failure_causes] == [True] * 2 + [False] * 8
+
+
+def test_a_new_connection_or_a_pod_with_another_name_is_no_failure(processes):
+    processes.report("a")
+    processes.end("a", "connection")
+    processes.report("a")
+    processes.report("second")
+    processes.report("b", "pod-1")
+    processes.end("b", host="pod-1")
+    processes.report("c", "pod-2")
+    assert processes.counts() == (0, 0)
+
+
+def test_a_restart_of_all_workers_is_one_failure_and_recycling_them_is_none(processes):
+    for name in "abcd":
+        processes.report(name)
+    for name in "abcd":
+        processes.end(name)
+    for name in "efgh":
+        processes.report(name)
+    assert processes.counts() == (1, 0)
+    for old, new in zip("efghi", "ijklm", strict=True):
+        processes.end(old)
+        processes.report(new)
+    assert processes.counts() == (1, 2)
+
+
+def test_kv_exec_fails_only_when_it_says_so(processes):
+    for name in "ab":
+        processes.report(name, restarts=True)
+        processes.report(name, restarts=True, closed=True)
+    for _ in range(2):
+        processes.report("c", restarts=True, revision=0, reason="exited with code 1")
+    assert processes.counts() == (1, 2)
+    processes.report("c", restarts=True)
+    processes.report("c", restarts=True, closed=True, reason="exited with code 1")
+    assert processes.counts() == (2, 2)
+
+
+def test_the_second_failed_first_start_is_a_rejection_and_a_clean_end_clears_it(processes):
+    states = []
+    for name, fields in zip("abcd", [{"rejected": 7}, {"rejected": 7}, {}, {"rejected": 7}], strict=True):
+        processes.report(name, restarts=True)
+        processes.report(name, restarts=True, closed=True, **fields)
+        states.append([one.state for one in processes.listed()])
+    assert states == [["failed"], ["rejected"], [], ["failed"]]
+
+
+def test_a_failure_after_a_restart_for_a_change_is_a_rejection(processes):
+    processes.report("a", restarts=True, revision=5)
+    processes.report("a", restarts=True)
+    processes.report("a", restarts=True, closed=True, rejected=7)
+    assert [one.state for one in processes.listed()] == ["rejected"]

@@ -1,0 +1,1 @@
+"""The commands for accounts: logins, contexts, tokens, domains, single sign-on and the audit log."""

@@ -1,0 +1,1 @@
+"""What all commands share: the session, common options, waiting, exit codes and output."""

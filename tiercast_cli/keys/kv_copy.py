@@ -1,0 +1,386 @@
+"""Defines `tiercast kv export` and `kv import`, which copy keys as JSON lines.
+
+Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
+owned folder has a line of its own, with its schema and its sections. An import validates the whole file before it
+writes anything. An import overwrites a key only if the key has not changed since the user confirmed the import.
+`kv_dumps` reads the formats of etcd and Consul.
+"""
+
+import base64
+import binascii
+import contextlib
+import itertools
+import os
+import pathlib
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from typing import BinaryIO, Final, Literal
+
+import click
+import msgspec
+
+from tiercast import errors
+from tiercast.api import kv as api_kv
+from tiercast.common import decoding, key_names, limits, redaction, wording
+from tiercast.connection import api_client, key_requests
+from tiercast_cli.console import exits, options, session
+from tiercast_cli.console.output import key_lines, printing
+from tiercast_cli.keys import kv_dumps, kv_requests
+from tiercast_cli.keys.settings import kv_checks, kv_folder_copy, kv_schemas
+
+FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
+ATTEMPTS: Final = 10  # of an export, while schemas or sections change
+NAMED: Final = 10  # keys that are listed before an overwrite
+NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
+AREA: Final = b"/kv/"  # the prefix of relative keys
+
+
+class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One line of a `tiercast kv export` file. The items that the key-value API returns have the same fields."""
+
+    key: str
+    value: str = ""
+    encoding: Literal["", "base64"] = ""
+
+
+class ImportEntry(msgspec.Struct, frozen=True):
+    """A key and value to import. `found` is the key's revision at the time when the import compared the key with
+    the file, or 0 if the key did not exist.
+    """
+
+    key: bytes
+    value: bytes
+    found: int = 0
+
+
+@click.command("export")
+@click.argument("prefix", default="")
+@click.option("--site", metavar="NAME", help="Print the values that this site has in an owned folder, as YAML.")
+@click.option("--sites", is_flag=True, help="Print the sections of an owned folder, as a file for `kv apply --sites`.")
+@click.option("--base", is_flag=True, help=key_lines.BASE_HELP)
+@options.system
+@printing.output_option("lines", "yaml", "json")
+def export(
+    prefix: str, form: str = "lines", site: str | None = None, *, sites: bool = False, base: bool = False
+) -> int:
+    """Print keys and their values as JSON lines for `kv import`, or with -o as a file for `kv apply`.
+
+    If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
+    revision. Keys that have a TTL or a lease are skipped, because they expire. The lines include the schema and the
+    sections of each owned folder within PREFIX.
+    """
+    console = session.current()
+    if base and (sites or site is not None):
+        raise errors.UsageError("--base cannot be used with --site or --sites")
+    if form != "lines" or sites or site is not None:
+        from tiercast_cli.keys.settings import kv_export  # noqa: PLC0415 only these forms need the YAML reader
+
+        return kv_export.print_file(console, prefix, "yaml" if form == "lines" else form, site, sections=sites)
+    folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
+    for folder in folders:
+        console.raw(key_lines.format_folder(folder))
+    count = leased = 0
+    for page in pages:
+        for item in page.items:
+            if item.lease:
+                leased += 1
+                continue
+            count += 1
+            console.raw(key_lines.format_line(key_requests.key_bytes(item), item.data))
+    skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
+    console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
+    if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
+        console.message("these are system keys, which cannot be imported")
+    return exits.Exit.OK
+
+
+def _read_pages(console: session.Session, prefix: str) -> Iterator[api_kv.Ranged]:
+    wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
+    return (page for page, _body in key_requests.pages(console.client(), wanted))
+
+
+def _read_with_folders(console: session.Session, prefix: str) -> tuple[list[key_lines.Folder], Iterator[api_kv.Ranged]]:
+    """Return the owned folders as they were at the revision of the keys. Raises `RefusedError` if values by site would
+    be lost, and `ConflictError` if the folders keep changing.
+    """
+    before = kv_folder_copy.read(console, prefix)
+    for _ in range(ATTEMPTS):
+        first = next(pages := _read_pages(console, prefix))
+        if first.overriding_sites:
+            owner = kv_schemas.read(console, prefix).find_owner(absolute := key_names.absolute(prefix))
+            if owner is not None and owner.prefix != absolute:
+                raise key_lines.partial_folder_error(owner.prefix)
+        if (after := kv_folder_copy.read(console, prefix)) == before:
+            return after, itertools.chain([first], pages)
+        before = after
+    raise errors.ConflictError("other clients keep changing a schema or sections", hint="run the export again")
+
+
+@click.command("import")
+@click.argument("source", metavar="FILE", default="-", type=click.Path())
+@click.option("--dry-run", is_flag=True, help="Show what would be written without writing anything.")
+@options.yes
+@options.system
+def import_(source: str, *, dry_run: bool, yes: bool) -> int:
+    """Write the keys from an export of Tiercast, etcd or Consul.
+
+    FILE is the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`. The format is
+    recognised by its content. Warnings list what cannot be carried over, such as leases and flags. If a key from etcd
+    or Consul exceeds a limit, the other keys are written and the exit code is 3.
+
+    The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
+    changed. Outbox entries and reported keys are skipped, because only their servers write them. The schema and the
+    sections of an owned folder replace the stored ones.
+    """
+    console = session.current()
+    dump = _read(console.stdin) if source == "-" else _read_file(source)
+    if not (dump.values or dump.skipped or dump.folders):
+        dump.warnings.append("the file contains no keys")
+    for text in (*dump.notes, *(f"warning: {warning}" for warning in dump.warnings)):
+        console.message(text)
+    code = exits.Exit.INVALID if dump.has_invalid_keys else exits.Exit.OK
+    usage = kv_requests.read_usage(console)
+    pairs = _without_server_keys(console, dump.values, usage)
+    different = _compare_with_store(console, pairs, usage.txn_conditions)
+    values = {one.key: one.value for one in different}
+    folders = list(filter(None, (kv_folder_copy.compare(console, one, values) for one in dump.folders.values())))
+    held = [(one, one.last_keys(values, usage.txn_conditions)) for one in folders]
+    last = {key for _, keys in held for key in keys}
+    kv_checks.check_each(console, usage, {key: value for key, value in values.items() if key not in last})
+    fresh, changed = [one for one in different if not one.found], [one for one in different if one.found]
+    same = len(pairs) - len(different)
+    console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
+    for line in _describe(dump, changed, folders):
+        console.message(line)
+    if dry_run:
+        return code
+    question = "overwrite these keys?" if not folders else "write these changes?"
+    if (changed or any(one.stored for one in folders)) and not yes and not console.confirmed(question):
+        console.message("nothing was written")
+        return exits.Exit.INTERRUPTED
+    _write_all(console, [one for one in (*fresh, *changed) if one.key not in last], held, usage.txn_conditions)
+    summary = [f"{key_lines.describe_count(len(different), len(folders))} written"]
+    if skipped := dump.skipped + len(dump.values) - len(pairs):
+        summary.append(f"{skipped} skipped")
+    if dump.warnings:
+        summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
+    console.message(", ".join(summary))
+    return code
+
+
+def _describe(
+    dump: kv_dumps.Dump, changed: Sequence[ImportEntry], folders: Sequence[kv_folder_copy.Change]
+) -> Iterator[str]:
+    for one in changed[:NAMED]:
+        yield f"  {_name(one.key.removeprefix(AREA) if one.key in dump.relative else one.key)}"
+    if len(changed) > NAMED:
+        yield f"  {wording.and_more(len(changed) - NAMED)}"
+    for folder in folders:
+        yield from folder.describe()
+
+
+# --- the file ---------------------------------------------------------------------------------------------------------
+
+
+def _read_file(path: str) -> kv_dumps.Dump:
+    try:
+        with pathlib.Path(path).open("rb") as file:
+            return _read(file)
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
+
+
+def _read(source: BinaryIO) -> kv_dumps.Dump:
+    """Parse a file in any of the formats. Raises `UsageError` if the file is invalid."""
+    data, size_bytes = bytearray(source.read(kv_dumps.HEAD_BYTES)), 0
+    kv_dumps.reject_snapshot(data)
+    with contextlib.suppress(OSError):  # a pipe has no size
+        size_bytes = os.fstat(source.fileno()).st_size
+    while max(size_bytes, len(data)) <= FILE_BYTES and (part := source.read(limits.KV_PAGE_BYTES)):
+        data += part
+    if max(size_bytes, len(data)) > FILE_BYTES:
+        raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
+    try:
+        text = decoding.document(bytes(data))
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
+    return kv_dumps.parse(text) or _parse_lines(text)
+
+
+def _parse_lines(text: str) -> kv_dumps.Dump:
+    """Parse a file that `tiercast kv export` wrote. Raises `UsageError` with the number of the first invalid line."""
+    dump = kv_dumps.Dump()
+    without_value: list[bytes] = []
+    for number, line in enumerate(text.split("\n"), 1):
+        if not line.strip():
+            continue
+        if isinstance(pair := _parse_line(line, number), key_lines.Folder):
+            _add_folder(dump, pair, number)
+            continue
+        key = _absolute_key(pair.key, number)
+        if key in dump.values:
+            raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
+        dump.values[key] = pair.value
+        if key != pair.key:
+            dump.relative.add(key)
+        if not pair.value and "value" not in msgspec.json.decode(line):
+            without_value.append(pair.key)
+    kv_dumps.reject_missing_values(without_value)
+    return dump
+
+
+def _add_folder(dump: kv_dumps.Dump, line: key_lines.Folder, number: int) -> None:
+    folder = _absolute_key(line.folder.encode(), number).decode()
+    if not folder.endswith("/"):
+        raise errors.UsageError(f"the folder on line {number} of the file does not end with a slash")
+    if other := next((one for one in dump.folders if one.startswith(folder[: len(one)])), None):
+        raise errors.UsageError(f"the folder on line {number} of the file overlaps {_name(other.encode())}")
+    dump.folders[folder] = msgspec.structs.replace(line, folder=folder)
+
+
+def _parse_line(line: str, number: int) -> ImportEntry | key_lines.Folder:
+    try:
+        if '"folder"' in line and "folder" in msgspec.json.decode(line, type=dict[str, msgspec.Raw]):
+            return msgspec.json.decode(line, type=key_lines.Folder)
+        one = msgspec.json.decode(line, type=Line)
+        if one.encoding == "base64":
+            key, value = (base64.b64decode(part, validate=True) for part in (one.key, one.value))
+        else:
+            key, value = one.key.encode(), one.value.encode()
+    except binascii.Error:
+        raise errors.UsageError(
+            f"line {number} of the file is invalid: its key or value is not base64",
+            hint="omit `encoding` if the key and value are plain text",
+        ) from None
+    except (msgspec.MsgspecError, ValueError) as error:
+        reason = redaction.reason(error) if line.lstrip().startswith("{") else "it is not a JSON object"
+        raise errors.UsageError(
+            f"line {number} of the file is invalid: {reason}",
+            hint="import the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`; for "
+            "a YAML or JSON file of settings, use `tiercast kv apply FILE PREFIX`",
+        ) from None
+    if len(value) > limits.STORE_VALUE_BYTES:
+        raise errors.UsageError(f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)")
+    return ImportEntry(key, value)
+
+
+def _absolute_key(name: bytes, number: int) -> bytes:
+    """Validate the key name on line `number` of an import file, and return the absolute key. For an invalid name,
+    raises the same error as the coordinator would: `UsageError`, `NotAllowedError` or `TooLargeError`.
+    """
+    key = name if name.startswith(b"/") else AREA + name
+    if key == AREA:
+        raise errors.UsageError(f"line {number} of the file has an empty key")
+    if not key.startswith(AREA):
+        raise errors.NotAllowedError(
+            f"the key {_name(key[:NAMED_BYTES])!r} on line {number} is not below /kv/",
+            hint=key_names.leading_slash_hint(_name(key[:NAMED_BYTES])),
+        )
+    if len(key) > limits.STORE_KEY_BYTES:
+        raise errors.TooLargeError(
+            f"the key on line {number} is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
+            hint="shorten the key; the prefix /kv/ counts towards its length",
+        )
+    return key
+
+
+def _name(key: bytes) -> str:
+    return wording.escape_line_breaks(key.decode("utf-8", "backslashreplace"))
+
+
+# --- the system -------------------------------------------------------------------------------------------------------
+
+
+def _without_server_keys(
+    console: session.Session, values: dict[bytes, bytes], usage: api_kv.Usage
+) -> dict[bytes, bytes]:
+    """Leave out the keys that only servers write, and say so. An imported entry would be processed a second time."""
+    if not usage.server_prefixes and not usage.former_outboxes:
+        return values
+    from tiercast_core.document import upward_keys  # noqa: PLC0415 the other commands do not need the document's model
+
+    matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
+    if skipped := list(filter(None, map(matcher.matching_prefix, values))):
+        listed = wording.listing([upward_keys.format_key(prefix) for prefix in sorted(set(skipped))])
+        console.message(f"skipped {printing.count(len(skipped), 'key')} that only servers write, under {listed}")
+    return {key: value for key, value in values.items() if not matcher.matching_prefix(key)}
+
+
+def _compare_with_store(console: session.Session, values: Mapping[bytes, bytes], at_once: int) -> list[ImportEntry]:
+    """Return the keys that do not exist yet or have another value, in the order of the file."""
+    revisions: dict[bytes, int | None] = {}  # None for a key that has the file's value
+    for count, item in enumerate(_read_stored(console, values, at_once)):
+        key = key_requests.key_bytes(item)
+        revisions[key] = None if item.data == values[key] else item.mod_revision
+        if not count % limits.KV_PAGE_KEYS:
+            console.transient(f"comparing {wording.count(len(values), 'key')}: {count:,} found")
+    found = ((key, value, revisions.get(key, 0)) for key, value in values.items())
+    return [ImportEntry(key, value, revision) for key, value, revision in found if revision is not None]
+
+
+def _read_prefix(console: session.Session, values: Mapping[bytes, bytes]) -> Generator[api_kv.Item, None, bytes | None]:
+    """Yield the file's keys from a read of their common prefix, which is much quicker than reading each key. Give up if
+    the prefix has many other keys or the token may not read it, and then return the last key that was read.
+    """
+    last, room_bytes = b"", limits.KV_PAGE_BYTES + 2 * sum(map(len, values.values()))
+    wanted = {"key": key_requests.to_base64(kv_requests.common_prefix(values)), "prefix": True, "encoding": "base64"}
+    try:
+        for page, _body in key_requests.pages(console.client(), wanted, 2 * len(values)):
+            for item in page.items:
+                if (last := key_requests.key_bytes(item)) in values:
+                    yield item
+                room_bytes -= len(item.value)
+            if not page.more:
+                return None
+            if room_bytes < 0:
+                break
+    except errors.TiercastError as error:
+        if api_client.code_of(error) not in {errors.NotAllowedError.code, errors.ConflictError.code}:
+            raise
+    return last
+
+
+def _read_stored(console: session.Session, values: Mapping[bytes, bytes], at_once: int) -> Iterator[api_kv.Item]:
+    """Yield those of the file's keys that exist."""
+    last = (yield from _read_prefix(console, values)) if len(values) > at_once else b""
+    if last is None:
+        return
+    for batch in kv_requests.batches((key for key in values if key > last), values, at_once):
+        request = {"success": [{"op": "get", "key": key} for key in batch], "encoding": "base64"}
+        responses = kv_requests.post(console, "txn", request).as_(api_kv.Done).responses
+        for key, response in zip(batch, responses, strict=True):
+            if not response.items and response.more:  # a response is limited to 4 MiB
+                ask = key_requests.get("keys", {"key": key_requests.to_base64(key), "encoding": "base64"})
+                yield from console.client().call(ask).as_(api_kv.Ranged).items
+            yield from response.items
+
+
+def _write_all(
+    console: session.Session,
+    pairs: Sequence[ImportEntry],
+    folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
+    at_once: int,
+) -> None:
+    """Write the keys in batches, and then each folder with its last keys. If a write fails, say how many keys are known
+    to be written, and raise its error. Raises `ConflictError` if a key has changed since it was compared with the file.
+    """
+    total = len(pairs) + sum(len(keys) for _, keys in folders)
+    written, values = 0, {pair.key: pair.value for pair in pairs}
+    try:
+        for batch in kv_requests.batches(values, values, at_once):
+            console.transient(f"{written:,} of {wording.count(total, 'key')} written")
+            _write(console, pairs[written : written + len(batch)])
+            written += len(batch)
+        for folder, keys in folders:
+            kv_folder_copy.write(console, folder, keys)
+            written += len(keys)
+    except (errors.TiercastError, KeyboardInterrupt):
+        console.message(f"the import stopped after writing {written} of {printing.count(total, 'key')}")
+        raise
+
+
+def _write(console: session.Session, batch: Sequence[ImportEntry]) -> None:
+    if not kv_requests.write_if_unchanged(console, [(pair.key, pair.found, pair.value) for pair in batch]).succeeded:
+        raise errors.ConflictError(
+            "another client changed a key during the import",
+            hint="run the import again; keys that were already written are skipped",
+        )

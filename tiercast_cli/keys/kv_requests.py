@@ -1,0 +1,103 @@
+"""Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
+
+import functools
+import os
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeVar
+
+from tiercast import errors
+from tiercast.api import kv as api_kv
+from tiercast.common import key_names, limits, wording
+from tiercast.connection import api_client, key_requests
+from tiercast_cli.console import exits, session
+
+AGAIN_S = 1.0
+_Result = TypeVar("_Result")
+
+
+def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
+    """Send a POST request to the key-value API. If `parameters` is None, the request has no body."""
+    return console.post(f"{key_requests.KV}/{path}", b"" if parameters is None else parameters)
+
+
+def read_usage(console: session.Session) -> api_kv.Usage:
+    return console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(api_kv.Usage)
+
+
+def common_prefix(keys: Iterable[bytes]) -> bytes:
+    return os.path.commonprefix(list(keys)) or b""  # noqa: RUF071 keys are not paths
+
+
+def batches(keys: Iterable[bytes], values: Mapping[bytes, bytes], count: int) -> Iterator[list[bytes]]:
+    """Yield absolute keys in batches that each fit into one transaction, with a condition for each key."""
+    batch: list[bytes] = []
+    size_bytes = 0
+    for key in keys:
+        own_bytes = 2 * len(key) + len(values[key])
+        if batch and (len(batch) == count or size_bytes + own_bytes > limits.KV_TXN_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(key)
+        size_bytes += own_bytes
+    if batch:
+        yield batch
+
+
+def write_if_unchanged(
+    console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]], **fields: object
+) -> api_kv.Done:
+    """Run one transaction. Each write has a key, the revision that the key must still have, and the new value or None
+    for a deletion. Those `fields` that are not None are added to the request.
+    """
+    compare = [{"key": key, "target": "mod", "number": revision} for key, revision, _value in writes]
+    success = [
+        {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
+        for key, _revision, value in writes
+    ]
+    request = {"compare": compare, "success": success, "encoding": "base64", **fields}
+    answer = post(console, "txn", {name: value for name, value in request.items() if value is not None})
+    return answer.as_(api_kv.Done)
+
+
+def format_revert(console: session.Session, key: str, words: str) -> str:
+    return format_command(console, "revert", key, words)
+
+
+def format_command(console: session.Session, verb: str, key: str, words: str) -> str:
+    """Return a `kv` command for the same system as the running command."""
+    system = {"--server": console.server, "--context": console.context}
+    words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
+    relative = key.removeprefix(key_names.ROOT)
+    name = key_names.absolute(key) if relative[:1] in {"", "/", "-"} else relative
+    return f"tiercast kv {verb} {shlex.quote(wording.escape_line_breaks(name))} {words}"
+
+
+def watch_changes(
+    console: session.Session, key: str, revision: int, *, prefix: bool, previous: bool = False
+) -> Iterator[api_kv.Watched]:
+    """Yield batches of key changes until the user interrupts the command. If the coordinator restarts, the watch
+    resumes without missing a change.
+    """
+    client = console.client()
+    while True:
+        batch = retry(
+            console,
+            functools.partial(
+                key_requests.poll_changes_blocking, client, key, revision, prefix=prefix, previous=previous
+            ),
+        )
+        yield batch
+        revision = batch.revision + 1
+
+
+def retry(console: session.Session, read: Callable[[], _Result]) -> _Result:
+    """Repeat a read until a coordinator responds."""
+    while True:
+        try:
+            return read()
+        except (errors.UnreachableError, api_client.ProblemError) as error:
+            if exits.of_code(api_client.code_of(error)) is not exits.Exit.NO_COORDINATOR:
+                raise
+            console.progress(f"{error.message}; retrying")
+            console.sleep(AGAIN_S)

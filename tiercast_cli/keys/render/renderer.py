@@ -1,0 +1,354 @@
+"""Carries out the steps of `kv render`: renders the templates, checks and replaces the files, and reloads the program.
+
+Invariants:
+
+- No file is replaced before all templates have been rendered from one snapshot and all checks have passed.
+- Neither command runs in a shell, and neither receives a key or a value, except through a file.
+"""
+
+import contextlib
+import functools
+import math
+import os
+import pathlib
+import select
+import subprocess
+import tempfile
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from typing import IO, TYPE_CHECKING, NoReturn, TypeVar
+
+import msgspec
+
+from tiercast import errors
+from tiercast.common import decoding, limits, redaction, wording
+from tiercast_cli.console import exits, session
+from tiercast_cli.keys import kv_programs, user_command
+from tiercast_cli.keys.render import output_file, schedule, similar_prefix, snapshot, sources, template
+from tiercast_core.host import safe_files
+from tiercast_core.settings import program_problems
+from tiercast_core.support import syscalls
+
+if TYPE_CHECKING:
+    from tiercast.settings import reports
+    from tiercast_cli.keys.render import acknowledgement
+
+_Result = TypeVar("_Result")
+FILE = "{file}"
+COMMAND_S = 300.0  # a command that hangs must not stop the watch, but a restart by systemd may take 180 s
+_ATTEMPTS = 3  # to read one snapshot; the second attempt starts from the current revision
+_NOTES = 5  # for one rendering, because a loop can read an empty folder for each key
+_OUTPUT_BYTES = 8192  # the end of a failed check's output
+_MOUNT_HINT = "mount the directory instead of the file, or render another file and copy it with `-- cp OTHER FILE`"
+
+
+class Pair(msgspec.Struct, frozen=True):
+    """A template, the file that it is rendered into, and the check of that file."""
+
+    template: pathlib.Path
+    file: pathlib.Path
+    check: Sequence[str] = ()
+
+
+class Options(msgspec.Struct, frozen=True):
+    pairs: Sequence[Pair]
+    command: Sequence[str] = ()
+    key_prefix: str = snapshot.USER_KEYS
+    is_strict: bool = False
+    folder: str = ""
+    """The absolute name of the folder that a watch acknowledges, if there is one."""
+
+
+class CommandError(errors.TiercastError):
+    """The check or the reload has failed."""
+
+    def __init__(self, message: str, *, summary: str, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.summary = summary
+        """Names the command and its exit code, without its output."""
+
+
+class _StrictError(template.TemplateError):
+    """A warning has kept the old files."""
+
+
+class Renderer:
+    """Keeps the files of one program up to date."""
+
+    def __init__(self, console: session.Session, source: sources.Source, options: Options) -> None:
+        """Raises `UsageError` if a template or the directory of a file cannot be opened."""
+        self._console, self._source, self._options = console, source, options
+        self._outputs = [(pair, self._open_output(pair)) for pair in options.pairs]
+        self._warnings: tuple[str, ...] = ()
+        self._printed: tuple[str, ...] = ()
+        self._empty_prefixes: frozenset[str] = frozenset()
+        self._failures: dict[schedule.Step, errors.TiercastError] = {}
+        self._reported: str | None = None
+        self._folder: snapshot.Folder | None = None
+        """The acknowledged folder as the last rendering has read it."""
+        self._has_replaced = self._was_reload_pending = False
+        _check_paths(options.pairs)
+        for pair, output in self._outputs:
+            _read_template(pair.template)
+            with _converting_errors(pair):
+                output.remove_leftovers()
+                self._was_reload_pending |= bool(options.command) and output.is_reload_pending()
+
+    def _open_output(self, pair: Pair) -> output_file.OutputFile | output_file.StandardOutput:
+        if output_file.is_standard_output(pair.file):
+            return output_file.StandardOutput(functools.partial(self._console.data, alone=True))
+        return output_file.OutputFile(pair.file)
+
+    def render_once(self) -> int:
+        """Return the exit code. Raises `TiercastError` if the keys cannot be read or a file cannot be written."""
+        try:
+            if self._update_files() is schedule.Outcome.REPLACED or self._was_reload_pending:
+                self._reload()
+            else:
+                self._console.message(self._describe_as_current())
+        except (template.TemplateError, CommandError) as error:
+            self._print_error(error)
+            return exits.Exit.FAILED if isinstance(error, CommandError) else exits.Exit.INVALID
+        return exits.Exit.OK
+
+    def watch(self, settle_s: float) -> NoReturn:
+        now = self._console.clock.monotonic
+        plan = schedule.Schedule(now(), settle_s=settle_s, is_reload_pending=self._was_reload_pending)
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._source.stop_watches)
+            stack.callback(self._report_problem, "")
+            answer, reporter = self._start_reports(stack) if self._options.folder else (None, None)
+            while True:
+                step = plan.next_step(now())
+                if step is schedule.Step.RENDER:
+                    outcome = self._attempt(step, self._update_files)
+                    self._source.update_watches()
+                    plan.on_rendered(now(), outcome := outcome or schedule.Outcome.FAILED)
+                    if answer and self._folder:
+                        is_pending = plan.is_reload_pending
+                        answer.on_rendered(self._folder, outcome, self._blame_keys(step), is_reload_pending=is_pending)
+                    if outcome is schedule.Outcome.REPLACED:
+                        continue  # the reload comes before any further change
+                elif step is schedule.Step.RELOAD:
+                    succeeded = bool(self._attempt(step, self._reload))
+                    plan.on_reloaded(now(), succeeded=succeeded)
+                    if answer:
+                        answer.on_reloaded(self._blame_keys(step), succeeded=succeeded)
+                if reporter:
+                    reporter.update()
+                self._report_problem(self._describe_problem())
+                wait_s = None if plan.due_at == math.inf else max(0.0, plan.due_at - now())
+                if self._source.wait_for_change(wait_s):
+                    plan.on_change(now())
+
+    def _start_reports(
+        self, stack: contextlib.ExitStack
+    ) -> tuple["acknowledgement.Acknowledgement", "reports.Reporter"]:
+        """Begin to report under the name of the first file, so that a wait includes the first rendering."""
+        from tiercast.settings import reports  # noqa: PLC0415 as above
+        from tiercast_cli.keys.render import acknowledgement  # noqa: PLC0415 other renderings start sooner without them
+
+        answer, folder, file = acknowledgement.Acknowledgement(), self._options.folder, self._options.pairs[0].file
+        send = self._source.prepare_reports(f"{folder} {file.absolute()}")
+        reporter = reports.Reporter(self, folder, file.name, send, lambda: answer.status)
+        stack.enter_context(kv_programs.printing_client_log(self._console, "warning: "))
+        stack.callback(reporter.close)
+        reporter.update()
+        return answer, reporter
+
+    def _blame_keys(self, step: schedule.Step) -> schedule.Failure | None:
+        """Return the failure of a step's last attempt, if the keys may be its cause."""
+        error = self._failures.get(step)
+        if isinstance(error, template.TemplateError):
+            cause = "a warning, which --strict does not permit" if isinstance(error, _StrictError) else "an error"
+            return schedule.Failure(f"the template has {cause}; see the log of `kv render`", is_certain=True)
+        return schedule.Failure(error.summary) if isinstance(error, CommandError) else None
+
+    def _describe_problem(self) -> str:
+        """Return the most important of the current errors and warnings, or an empty string."""
+        if error := next(iter(self._failures.values()), None):
+            return f"{error.message}: {self._warnings[0]}" if isinstance(error, _StrictError) else error.message
+        return self._source.outage or next(iter(self._warnings), "")
+
+    def _report_problem(self, problem: str) -> None:
+        """If this process belongs to a role, let `tiercast status` show why its files may be wrong."""
+        state = self._console.environment.get(program_problems.STATE_VARIABLE)
+        if not state or problem == self._reported:
+            return
+        self._reported = problem
+        try:
+            program_problems.report(pathlib.Path(state), str(self._options.pairs[0].file.absolute()), problem)
+        except OSError as error:
+            self._console.message(f"warning: `tiercast status` cannot be updated: {redaction.reason(error)}")
+
+    def _attempt(self, step: schedule.Step, action: Callable[[], _Result]) -> _Result | None:
+        """Return the result of a step, or None if it fails. An error is printed once, however often it recurs."""
+        try:
+            result = action()
+        except errors.TiercastError as error:
+            if step not in self._failures or self._failures[step].message != error.message:
+                self._print_error(error)
+            self._failures[step] = error
+            return None
+        if self._failures.pop(step, None) and result is schedule.Outcome.UNCHANGED:
+            self._console.message(self._describe_as_current())
+        return result
+
+    def _print_error(self, error: errors.TiercastError) -> None:
+        is_check = isinstance(error, CommandError)  # its output is indented
+        self._console.message(f"error: {error.message if is_check else wording.escape_line_breaks(error.message)}")
+        if error.hint:
+            self._console.message(f"  hint: {wording.escape_line_breaks(error.hint)}")
+
+    def _describe_as_current(self) -> str:
+        files = [_name_of(pair) for pair in self._options.pairs]
+        return f"{wording.listing(files)} {'are' if files[1:] else 'is'} up to date"
+
+    def _render(self) -> list[template.Rendered]:
+        self._folder = None
+        texts = [(str(pair.template), _read_template(pair.template)) for pair in self._options.pairs]
+
+        def render_all() -> list[template.Rendered]:
+            self._source.begin_rendering()
+            self._folder = self._source.read_folder(self._options.folder) if self._options.folder else None
+            environment, prefix = self._console.environment, self._options.key_prefix
+            return [template.render(name, text, self._source, environment, prefix) for name, text in texts]
+
+        for _ in range(_ATTEMPTS - 1):
+            with contextlib.suppress(sources.SnapshotExpiredError):
+                return render_all()
+        return render_all()
+
+    def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
+        warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
+        printed = warnings
+        if self._folder and not self._folder.values:
+            printed += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
+        for warning in printed:
+            if warning not in self._printed:
+                self._console.message(f"warning: {warning}")
+        self._warnings, self._printed = warnings, printed
+        if warnings and self._options.is_strict:
+            raise _StrictError("nothing was replaced, because --strict permits no warning")
+
+    def _note_empty_prefixes(self, results: Sequence[template.Rendered]) -> None:
+        """Mention each prefix that has begun to match no key. An empty folder is legitimate, so this is no warning."""
+        empty = dict.fromkeys(prefix for result in results for prefix in result.empty_prefixes)
+        new, self._empty_prefixes = [one for one in empty if one not in self._empty_prefixes], frozenset(empty)
+        for prefix in new[:_NOTES]:
+            similar = ""
+            with contextlib.suppress(errors.TiercastError):  # a suggestion must not keep the file from being written
+                similar = similar_prefix.find(prefix, self._source.list_keys)
+            note = f"note: no key has the prefix {prefix}{similar and f'; did you mean {similar}?'}"
+            self._console.message(wording.escape_line_breaks(note))
+        if new[_NOTES:]:
+            self._console.message(f"note: no key has the prefix {wording.listing(new[_NOTES:])} either")
+
+    def _update_files(self) -> schedule.Outcome:
+        results = self._render()
+        if self._options.is_strict:
+            self._note_empty_prefixes(results)
+        self._handle_warnings(results)
+        with contextlib.ExitStack() as stack:
+            staged = []
+            for (pair, output), result in zip(self._outputs, results, strict=True):
+                with _converting_errors(pair):
+                    if new := stack.enter_context(output.stage(result.text.encode())):
+                        staged.append((pair, new))
+            for pair, new in staged:
+                self._check(pair, new.path)
+            for pair, new in staged:
+                with _converting_errors(pair):
+                    new.install(bool(self._options.command))
+                self._has_replaced = True  # the reload is still due if the next file cannot be replaced now
+                if not output_file.is_standard_output(pair.file):
+                    self._console.message(f"updated {pair.file}")
+        has_replaced, self._has_replaced = self._has_replaced, False
+        return schedule.Outcome.REPLACED if has_replaced else schedule.Outcome.UNCHANGED
+
+    def _check(self, pair: Pair, new_file: pathlib.Path) -> None:
+        if not pair.check:
+            return
+        arguments = [argument.replace(FILE, str(new_file)) for argument in pair.check]
+        # Unlike a pipe, a file does not wait for background processes.
+        with _converting_errors(pair), tempfile.TemporaryFile() as output:
+            if failure := self._run(arguments, output):
+                output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
+                text = textwrap.indent(output.read().decode(errors="replace").rstrip(), "  ")
+                raise CommandError(
+                    f"{_name_of(pair)} was not replaced, because the check {failure}{text and f':{chr(10)}{text}'}",
+                    summary=f"the check of {pair.file.name} {failure}",
+                )
+
+    def _reload(self) -> bool:
+        """Finish a replacement of the files. Raises `TiercastError` on failure."""
+        command = self._options.command
+        failure = self._run(command, None) if command else ""
+        for pair, output in self._outputs:
+            with _converting_errors(pair):
+                output.flush()
+                if command and not failure:
+                    output.record_reload()
+        if failure:
+            raise CommandError(
+                f"{self._describe_as_current()}, but the command {failure}",
+                summary=f"the reload command {failure}",
+                hint="the command is repeated until it succeeds, also by the next `kv render`",
+            )
+        if command:
+            self._console.message(f"ran {command[0]}")
+        return True
+
+    def _run(self, arguments: Sequence[str], output: IO[bytes] | None) -> str:
+        """Run a command, and return how it has failed, or an empty string. A daemon that it starts keeps running."""
+        try:
+            with user_command.start(arguments, self._console.environment, subprocess.DEVNULL, output=output) as command:
+                with open(syscalls.pidfd_open(command.process.pid), "rb", 0) as exit_event:  # noqa: PTH123 a descriptor
+                    if not select.select([exit_event], [], [], COMMAND_S)[0]:
+                        command.kill_and_wait()
+                        return f"was killed after {COMMAND_S:g} s"
+                code = kv_programs.exit_code(command.process.wait())
+        except errors.UsageError as error:
+            return error.message
+        return f"exited with code {code}" if code else ""
+
+
+def _name_of(pair: Pair) -> str:
+    return "the output" if str(pair.file) == output_file.STANDARD_OUTPUT else str(pair.file)
+
+
+def _check_paths(pairs: Sequence[Pair]) -> None:
+    files = [pair.file for pair in pairs if not output_file.is_standard_output(pair.file)]
+    if len({os.path.realpath(file) for file in files}) < len(files):
+        raise errors.UsageError("each template must be rendered into a different file")
+    for file in files:
+        for pair in pairs:
+            with contextlib.suppress(OSError):
+                if pair.template.samefile(file):
+                    raise errors.UsageError("the template and the rendered file must be different files")
+
+
+def _read_template(path: pathlib.Path) -> str:
+    try:
+        with safe_files.open_target(path.absolute(), None, safe_files.SymlinkPolicy.READABLE) as file:
+            text = decoding.document(file.read(limits.DOCUMENT_BYTES))
+    except OSError as error:
+        raise errors.UsageError(f"cannot read the template {path}: {redaction.reason(error)}") from error
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"the template {path} is {error.message}", hint=error.hint) from None
+    if not text.strip():  # as after a failed copy, or while an editor saves the file
+        raise errors.UsageError(f"the template {path} is empty")
+    return text
+
+
+@contextlib.contextmanager
+def _converting_errors(pair: Pair) -> Iterator[None]:
+    try:
+        yield
+    except output_file.MountPointError:
+        message = f"cannot replace {pair.file}, because the file is a mount point"
+        raise errors.UsageError(message, hint=_MOUNT_HINT) from None
+    except BrokenPipeError:  # nobody reads the output
+        raise
+    except OSError as error:
+        raise errors.UsageError(f"cannot write {_name_of(pair)}: {redaction.reason(error)}") from error

@@ -1,0 +1,288 @@
+"""Defines `tiercast kv apply`, which makes a folder of keys match a file."""
+
+import contextlib
+import functools
+import os
+import pathlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import click
+import msgspec
+
+from tiercast import errors
+from tiercast.api import base, kv, site_values
+from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
+from tiercast.connection import api_client, key_requests
+from tiercast_cli.console import options, session
+from tiercast_cli.console.output import findings
+from tiercast_cli.keys import kv_requests
+from tiercast_cli.keys.settings import (
+    kv_changes,
+    kv_checks,
+    kv_file,
+    kv_schema_file,
+    kv_schemas,
+    kv_sites_file,
+    sections_size,
+    settings_keys,
+)
+from tiercast_core.document.key_schemas import preparation
+
+_USE_TAGS: Final = (
+    "a later file or section removes an earlier value with `!reset`, and replaces a whole mapping with `!override`"
+)
+
+
+class _Input(NamedTuple):
+    """The content of the command's files."""
+
+    layers: kv_file.Layers
+    sites: kv_file.Layers | None
+    change: kv.SchemaChange | None
+
+
+@click.command(
+    epilog=options.examples(
+        "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune --wait",
+        "tiercast kv apply base.yaml till/ --sites sites.yaml --prune --dry-run --detailed-exitcode",
+        "tiercast kv apply base.yaml till/ --yes --stages label:ring=pilot,10%,rest --stage-time 2m",
+    )
+)
+@click.argument("source", metavar="FILE...", nargs=-1, type=click.Path())
+@click.argument("prefix")
+@click.option("--prune", is_flag=True, help="Delete the keys that the files lack, unless they have a TTL or a lease.")
+@click.option("--schema", metavar="FILE", help="Give the folder this JSON Schema, which makes it an owned folder.")
+@click.option("--no-schema", is_flag=True, help="Remove the folder's own schema.")
+@click.option(
+    "--sites",
+    metavar="FILE",
+    multiple=True,
+    help="Give some sites other values, which this file lists by `label:` and `site:`. The option can be repeated. The "
+    "files replace all stored sections, and without the option, those stay.",
+)
+@kv_changes.review_options
+def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, `sites` and the fields of `Review`
+    """Make the keys in the folder PREFIX match YAML, JSON or TOML files.
+
+    Later files override earlier ones. The command shows the difference, asks for confirmation, and writes the keys, the
+    sections and the schema in one transaction. If the difference has changed in the meantime, nothing is written and
+    the exit code is 4. To get a first FILE, run `tiercast kv export PREFIX -o yaml`.
+
+    With --wait in an owned folder, the exit code is 5 if a program rejects the settings, and 6 if a program or a
+    reachable server has not answered. In any other folder, --wait works as for `kv put`.
+
+    With --stages or --auto-revert, the coordinator drives the change, and the command follows it. The exit code is 5
+    if the change is rejected or goes back, 6 if it goes back after a timeout, and 11 if another write supersedes it.
+    """
+    console, schema, site_files = session.current(), given.pop("schema"), given.pop("sites", ())
+    _check_arguments(console, source, prefix, schema, no_schema=no_schema)
+    folder = to_folder(prefix)
+    text = None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode()
+    change = kv.SchemaChange(prefix=folder, text=text) if text or no_schema else None
+    layers = _read_layers(console, kv_file.read, source, folder, text or "")
+    if warning := kv_sites_file.find_misplaced(layers):
+        console.message(warning)
+    if prune and layers.blank and len(source) > 1:
+        raise errors.RefusedError(
+            f"{layers.blank[0]} is empty, so --prune could delete the keys that it should contain",
+            hint="leave out the file, or write {} into it",
+        )
+    sites = _read_layers(console, kv_sites_file.read, site_files, folder, text or "") if site_files else None
+    if sites and sites.blank:
+        raise errors.RefusedError(
+            f"{sites.blank[0]} is empty, so --sites could remove the sections that it should contain",
+            hint="leave out the file, or write {} into it",
+        )
+    make_plan = functools.partial(_plan, console, folder, _Input(layers, sites, change), prune=prune)
+    try:
+        plan = make_plan()
+    except kv_checks.SchemaError as error:
+        if isinstance(error, kv_checks.SelectorError) or not (sites or len(source) > 1):
+            raise
+        raise kv_checks.SchemaError(error.message, hint=f"{error.hint}; {_USE_TAGS}") from None
+    if text and plan.schemas.change:
+        plan.notes += [f"note: {note}" for note in preparation.prepare(msgspec.json.decode(text)).notes]
+    with contextlib.suppress(errors.TiercastError):  # the difference is right without them
+        plan.authors = _read_authors(console, folder, plan.changes)
+    return kv_changes.review_and_write(console, plan, make_plan, kv_changes.Review(**given))
+
+
+def _check_arguments(
+    console: session.Session, files: Sequence[str], prefix: str, schema: str | None, *, no_schema: bool
+) -> None:
+    if not files:
+        raise errors.UsageError("FILE or PREFIX is missing", hint="give the files first, and then the prefix")
+    if not prefix.strip():
+        raise errors.UsageError("PREFIX is empty", hint=f"name a folder, or {key_names.ROOT} for all keys")
+    if not prefix.endswith("/") and os.path.isfile(prefix):  # noqa: PTH113 it never raises
+        if len(files) > 1 or schema is not None:
+            raise errors.UsageError(f"the last argument must be PREFIX, but {prefix} is a file", hint="add the folder")
+        console.message(f"warning: {prefix} is taken as PREFIX, although it names a file")
+    if "{site}" in prefix:
+        console.message(
+            "warning: {site} is a placeholder only in the document, so this folder has that literal name, and no site "
+            "reads it; name one site's folder, or use one folder for all sites with --sites"
+        )
+    if schema is not None and no_schema:
+        raise errors.UsageError("--schema and --no-schema cannot be used together")
+
+
+def _read_layers(
+    console: session.Session,
+    read: Callable[[Sequence[tuple[str, str]]], kv_file.Layers],
+    files: Sequence[str],
+    folder: str,
+    schema: str,
+) -> kv_file.Layers:
+    """Raises `InvalidError`, which quotes the files only if they are known not to contain a password."""
+    try:
+        return read([_read_file(console, one) for one in files])
+    except findings.InvalidError as error:
+        may_quote = False
+        with contextlib.suppress(errors.TiercastError):
+            schemas = schema, *(one.text for one in kv_schemas.read(console, folder).stored)
+            may_quote = not any("writeOnly" in text for text in schemas)
+        if may_quote:
+            raise
+        raise findings.InvalidError(list(map(kv_file.without_quotations, error.findings)), {}) from None
+
+
+def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) -> kv_changes.Plan:
+    stored, usage = kv_changes.read_keys(console, folder), kv_requests.read_usage(console)
+    plan = kv_changes.Plan(folder, _read_schemas(console, folder, given.change))
+    wanted = kv_file.to_keys(given.layers, folder, plan.schemas.resulting.stored)
+    if prune and not wanted.texts:
+        raise errors.RefusedError(
+            f"the file contains no keys, so --prune would empty {kv_changes.format_key(folder.encode())}",
+            hint="to delete all keys of the folder, use `tiercast kv del PREFIX --prefix`",
+        )
+    plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
+    if given.sites is not None:
+        _add_sections(plan, given.sites, wanted.texts, usage)
+    desired = {(folder + name).encode(): text.encode() for name, text in wanted.texts.items()}
+    _check_names(folder, desired, usage)
+    changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
+    plan.changes += [one for one in changes if one.is_needed]
+    others = {key: item for key, item in stored.items.items() if key not in desired}
+    others = without_transient(others, usage, plan.notes)
+    folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
+    unlisted = [key for key, item in others.items() if not _is_placeholder(key, item, folders)]
+    if prune:
+        plan.changes += [kv_changes.KeyChange(key, others[key], None) for key in unlisted]
+    else:
+        plan.notes += kv_changes.describe_keys(unlisted, "the file lacks {}, which only --prune would delete")
+    has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
+    if prune or has_schema or plan.schemas.change:
+        kv_changes.check_and_guard(console, plan, usage, stored)
+    else:
+        plan.notes += kv_checks.check_roles(
+            console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
+        )
+    if any(one.losses is not None for one in plan.effects):  # the coordinator has found these too
+        plan.notes = [note for note in plan.notes if settings_keys.DROPPED not in note]
+    return plan
+
+
+def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage) -> None:
+    folder, schemas = plan.prefix, plan.schemas.resulting
+    if schemas.own_text(folder) is None and not plan.schemas.has_sections(folder):
+        owner = schemas.find_owner(folder)
+        raise errors.UsageError(
+            f"--sites requires an owned folder, but {kv_changes.format_key(folder.encode())} has no schema of its own",
+            hint=f"apply the whole folder {kv_changes.format_key(owner.prefix.encode())}" if owner else "add --schema",
+        )
+    found = kv_sites_file.to_sections(sites, folder, schemas.stored, texts)
+    plan.notes += [f"warning: {one}" for one in found.warnings]
+    sections = tuple(
+        site_values.NewSection(selector=one.selector, values=one.texts, removed=one.removed, optional=one.is_optional)
+        for one in found.sections
+    )
+    if (size_bytes := len(msgspec.json.encode(sections))) > usage.sections_bytes:
+        raise errors.TooLargeError(
+            f"the sections are too large: {size_bytes} bytes (limit {usage.sections_bytes})", hint=sections_size.HINT
+        )
+    plan.is_intended = functools.partial(kv_sites_file.is_overridden, sites, folder)
+    places = {one.selector: str(one.position) for one in found.sections}
+    plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=folder, sections=sections), places)
+
+
+def _read_schemas(console: session.Session, folder: str, change: kv.SchemaChange | None) -> kv_schemas.Schemas:
+    schemas = kv_schemas.read(console, folder)
+    if change is None:
+        return schemas
+    if change.text is None and schemas.own_text(folder) is None:
+        console.message("warning: --no-schema removes nothing, because the folder has no schema of its own")
+    return schemas.with_change(change)
+
+
+def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_changes.KeyChange]) -> dict[bytes, str]:
+    """Return the other accounts that have made the last change of these keys, as far as the history knows."""
+    if not 0 < len(changes) <= limits.KV_TXN_CONDITIONS:
+        return {}
+    client = console.client()
+    recent = client.call(key_requests.get("history", {"key": folder, "prefix": True})).as_(kv.History)
+    newest = {
+        key_requests.key_bytes(one): one for one in reversed(recent.entries) if one.type not in {"schema", "sections"}
+    }
+    own, authors = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name, dict[bytes, str]()
+    for change in changes:
+        if (entry := newest.get(change.key)) is None and recent.next:
+            query = {"key": key_requests.to_base64(change.key), "encoding": "base64", "limit": 1}
+            entry = next(iter(client.call(key_requests.get("history", query)).as_(kv.History).entries), None)
+        if entry is not None and entry.account not in {"", own}:
+            is_last_change = entry.revision == change.revision if change.old else entry.type == "delete"
+            authors |= {change.key: entry.account} if is_last_change else {}
+    return authors
+
+
+def to_folder(prefix: str) -> str:
+    """Return the absolute name of a folder. It ends in a slash, so that `shop` does not include `shopping/`."""
+    return key_names.absolute(prefix).removesuffix("/") + "/"
+
+
+def _read_file(console: session.Session, source: str) -> tuple[str, str]:
+    """Return the name and the text of a file."""
+    try:
+        if source == "-":
+            data = console.stdin.read(limits.DOCUMENT_BYTES + 1)
+        else:
+            with pathlib.Path(source).open("rb") as file:
+                data = file.read(limits.DOCUMENT_BYTES + 1)
+    except OSError as error:
+        raise errors.UsageError(
+            f"cannot read {source}: {redaction.reason(error)}", hint="give the files first, and then the prefix"
+        ) from error
+    name = "<stdin>" if source == "-" else source
+    if len(data) > limits.DOCUMENT_BYTES:
+        raise errors.TooLargeError(f"{name} is too large (limit {limits.DOCUMENT_BYTES} bytes)")
+    try:
+        return name, decoding.document(data)
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"{name} is {error.message}", hint=error.hint) from None
+
+
+def _check_names(folder: str, desired: Mapping[bytes, bytes], usage: kv.Usage) -> None:
+    """Reject the keys that the coordinator would reject, so that a dry run fails too."""
+    if hint := key_names.leading_slash_hint(folder):
+        raise errors.NotAllowedError(f"the folder {folder} is not below {key_names.ROOT}", hint=hint)
+    for key in desired:
+        if len(key) > limits.STORE_KEY_BYTES:
+            name = wording.shorten(kv_changes.format_key(key), 80)
+            raise errors.TooLargeError(f"the key {name} is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})")
+    if foreign := list(filter(kv_changes.match_server_keys(usage).matching_prefix, desired)):
+        raise errors.NotAllowedError(f"only their server can write these keys: {kv_changes.list_keys(foreign)}")
+
+
+def without_transient(stored: Mapping[bytes, kv.Item], usage: kv.Usage, notes: list[str]) -> dict[bytes, kv.Item]:
+    """Leave out the keys that programs and servers maintain, and add a note about them."""
+    matcher = kv_changes.match_server_keys(usage)
+    lasting = {key: item for key, item in stored.items() if not item.lease and not matcher.matching_prefix(key)}
+    skipped = [key for key in stored if key not in lasting]
+    notes += kv_changes.describe_keys(skipped, "ignored {} with a TTL or a lease, or written by a server")
+    return lasting
+
+
+def _is_placeholder(key: bytes, item: kv.Item, folders: set[bytes]) -> bool:
+    """Return whether a stored key only stands for a folder."""
+    return item.data == b"" if key.endswith(b"/") else item.data == b"{}" and key in folders

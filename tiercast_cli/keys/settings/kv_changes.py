@@ -1,0 +1,579 @@
+"""Shows a set of changes to keys, asks for confirmation, and writes them in one transaction.
+
+Invariant: either all changes are written at one revision, or none. Each change requires that its key is still as shown.
+If the result depends on the folder's other keys, a guard requires that no other such command has changed them.
+"""
+
+import collections
+import dataclasses
+import functools
+import itertools
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+import click
+import msgspec
+
+from tiercast import errors
+from tiercast.api import kv, site_values, staged_changes
+from tiercast.common import backoff, key_names, limits, wording
+from tiercast.connection import api_client, key_requests
+from tiercast_cli.console import exits, options, session
+from tiercast_cli.console.output import printing
+from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys.settings import kv_checks, kv_readers, kv_schemas, kv_stages, site_text
+from tiercast_core.document import rollout_settings, upward_keys
+from tiercast_core.document.changes import text_rendering
+from tiercast_core.document.key_schemas import checking
+from tiercast_core.formats import line_diff
+
+INLINE_CHARACTERS: Final = 100  # a longer value is shown below its key
+ATTEMPTS: Final = 50  # in each round, one of the competing commands succeeds
+STRICT_ATTEMPTS: Final = 2  # after these, a busy key in the folder no longer fails the guard
+_PAUSES_S: Final = (0.02, 0.5)  # the first and the longest
+_T = TypeVar("_T")
+_SIGNS: Final = {"create": "+", "update": "~", "delete": "-"}
+_COLOURS: Final = {"+": "32", "~": "33", "-": "31", "!": "31", "@": "36"}
+
+
+class KeyChange(NamedTuple):
+    """The change of one absolute key. `old` is None for a new key, and `new` is None for a deletion."""
+
+    key: bytes
+    old: kv.Item | None
+    new: bytes | None
+
+    @property
+    def action(self) -> str:
+        return "create" if self.old is None else "delete" if self.new is None else "update"
+
+    @property
+    def old_value(self) -> bytes | None:
+        return None if self.old is None else self.old.data
+
+    @property
+    def is_needed(self) -> bool:
+        return self.old_value != self.new or (self.old is not None and self.old.lease != 0)
+
+    @property
+    def revision(self) -> int:
+        return 0 if self.old is None else self.old.mod_revision
+
+
+class Stored(NamedTuple):
+    """The keys with an absolute prefix, all at one revision."""
+
+    prefix: str
+    revision: int
+    items: dict[bytes, kv.Item]
+    overriding_sites: int = 0
+
+
+@dataclasses.dataclass
+class Plan:
+    """What a command would write below an absolute prefix."""
+
+    prefix: str
+    schemas: kv_schemas.Schemas
+    changes: list[KeyChange] = dataclasses.field(default_factory=list)
+    guard: kv.FolderGuard | None = None
+    notes: list[str] = dataclasses.field(default_factory=list)
+    authors: Mapping[bytes, str] = dataclasses.field(default_factory=dict)
+    """The other accounts whose changes would be overwritten."""
+    sections: kv_checks.NewSections | None = None
+    effects: Sequence[site_values.Effect] = ()
+    """What would change at the sites, which only the coordinator's check can tell."""
+    is_intended: Callable[[site_values.Loss], bool] = lambda _loss: False
+    """Tells the losses that need no warning."""
+    site_section: site_values.Section | None = None
+    """If the command is about one site, its section before the change."""
+
+    @property
+    def section_changes(self) -> list[site_values.SectionChange]:
+        return [change for effect in self.effects for change in effect.sections]
+
+    @property
+    def sections_change(self) -> site_values.SectionsChange | None:
+        """What the write needs. Its guard fails if the stored sections have changed since the check."""
+        return site_values.reduce_change(self.sections.change, self.section_changes) if self.sections else None
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.changes and self.schemas.change is None and not self.section_changes
+
+    @property
+    def is_owned(self) -> bool:
+        return any(one.find_owner(self.prefix) for one in (self.schemas, self.schemas.resulting))
+
+    @property
+    def old_schema(self) -> str | None:
+        return self.schemas.own_text(self.schemas.change.prefix) if self.schemas.change else None
+
+
+@dataclasses.dataclass(frozen=True)
+class Review:
+    """The values of `review_options`."""
+
+    form: str
+    dry_run: bool
+    detailed_exitcode: bool
+    yes: bool
+    wait_s: float | None
+    min_programs: int = 0
+    stages: str | None = None
+    stage_s: float | None = None
+    auto_revert: bool = False
+    require_pilot: bool = False
+
+    @property
+    def is_staged(self) -> bool:
+        return self.auto_revert or self.stages is not None
+
+    @property
+    def stage_list(self) -> list[str]:
+        return [] if self.stages is None else [one.strip() for one in self.stages.split(",")]
+
+    def __post_init__(self) -> None:
+        if self.stage_s is not None and not self.is_staged:
+            raise errors.UsageError("--stage-time requires --stages or --auto-revert")
+        rollout_settings.check_stages(self.stage_list)
+        if self.require_pilot and not any(one.startswith(("site:", "label:")) for one in self.stage_list):
+            raise errors.UsageError("--require-pilot requires --stages with a stage site:NAME or label:KEY=VALUE")
+        if self.min_programs and self.wait_s is None:
+            raise errors.UsageError("--min-programs requires --wait")
+
+
+review_options: Final = options.combine(
+    options.dry_run,
+    click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are changes."),
+    options.yes,
+    functools.partial(
+        kv_published.wait_options,
+        text="Wait until the programs that read an owned folder have answered, and until every reachable server has "
+        "stored published keys.",
+        default="60s, and longer while programs restart",
+    ),
+    click.option(
+        "--min-programs",
+        type=click.IntRange(0),
+        default=0,
+        metavar="N",
+        help="With --wait, fail unless at least this many programs confirm the settings.",
+    ),
+    click.option(
+        "--stages",
+        metavar="1,10%,rest",
+        help="In an owned, published folder, give the change to a few sites first, and go back if a program rejects "
+        "it. A stage is a number or a share of the sites, site:NAME, label:KEY=VALUE or rest.",
+    ),
+    click.option(
+        "--require-pilot",
+        is_flag=True,
+        help="Exit with code 4 if no site of a site: or label: stage can try the change, instead of taking another.",
+    ),
+    click.option(
+        "--stage-time",
+        "stage_s",
+        type=options.Duration(),
+        help="Set how long the programs of a stage must stay healthy [default: 30s].",
+    ),
+    click.option(
+        "--auto-revert", is_flag=True, help="In an owned folder, go back if a program rejects the change in that time."
+    ),
+    options.system,
+    printing.output_option("plain", "json", "yaml"),
+)
+
+
+def read_keys(console: session.Session, key: str, *, prefix: bool = True) -> Stored:
+    found = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix})
+    items = {key_requests.key_bytes(item): item for item in found.items}
+    return Stored(key_names.absolute(key), found.revision, items, found.overriding_sites or 0)
+
+
+def match_server_keys(usage: kv.Usage) -> upward_keys.Matcher:
+    """Return the matcher for the keys that only servers write."""
+    return upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
+
+
+def format_key(key: bytes) -> str:
+    """Format an absolute key as a user would type it."""
+    name = key.decode(errors="backslashreplace")
+    relative = name.removeprefix(key_names.ROOT)
+    return text_rendering.escape_invisible(relative if relative[:1] not in {"", "/"} else name)
+
+
+def list_keys(keys: Sequence[bytes], limit: int = 20) -> str:
+    return wording.listing(map(format_key, sorted(keys)[:limit]), limit, total=len(keys))
+
+
+def describe_keys(keys: Sequence[bytes], text: str) -> list[str]:
+    """Return a message that lists the keys, if there are any. In `text`, `{}` stands for their count."""
+    return [f"{text.format(wording.count(len(keys), 'key'))}: {list_keys(keys, wording.NAMES_LISTED)}"] if keys else []
+
+
+def apply_changes(stored: Stored, changes: Sequence[KeyChange]) -> dict[bytes, bytes | None]:
+    """Return the keys that programs would get as settings, with None for those that are being deleted."""
+    kept = (key for key, item in stored.items.items() if not key_names.is_named_after_lease(item.name, item.lease))
+    return {key: stored.items[key].data for key in kept} | {change.key: change.new for change in changes}
+
+
+def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, stored: Stored) -> None:
+    """Check the folder that would result from a plan, and guard the keys on which that result depends. In an owned
+    folder, these are all of its keys. `stored` must have been read before the plan's schemas.
+    """
+    revision, owner = stored.revision, plan.schemas.find_owner(stored.prefix)
+    if owner is not None and owner.prefix != stored.prefix:
+        try:
+            stored = read_keys(console, owner.prefix)
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.NotAllowedError.code:
+                raise
+            name = format_key(owner.prefix.encode())
+            plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
+    result = apply_changes(stored, plan.changes)
+    effects, warnings = kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+    plan.notes += warnings
+    plan.effects = [
+        msgspec.structs.replace(one, losses=one.losses and tuple(itertools.filterfalse(plan.is_intended, one.losses)))
+        for one in effects
+    ]
+    site = plan.site_section.selector.removeprefix("site:") if plan.site_section else ""
+    plan.notes += (note for effect in plan.effects for note in site_text.describe_effect(effect, site))
+    matcher = match_server_keys(usage)
+    count = sum(not item.lease and not matcher.matching_prefix(key) for key, item in stored.items.items())
+    is_large = len(stored.items) > usage.guarded_keys
+    plan.guard = kv.FolderGuard(prefix=stored.prefix, revision=revision, count=count, lenient=is_large)
+
+
+def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
+    """Return the command's exit code. Raises `TooLargeError` if the changes do not fit into one transaction, and
+    `ConflictError` if the difference is no longer the one that was shown. `make_plan` plans again after a conflict.
+    """
+    for note in plan.notes:
+        console.message(note)
+    _check_size(plan.changes)
+    check_wait(console, plan, review)
+    check_stages(console, plan, review)
+    will_write = not plan.is_empty and not review.dry_run
+    if review.form == "plain":
+        console.say(_format_plan(plan), paint=_colourise)
+    elif will_write and not review.yes:
+        console.message(_format_plan(plan), paint=_colourise)
+    result, stage = _plan_to_json(plan), functools.partial(_stage, console, plan, make_plan, review)
+    if review.is_staged and not plan.is_empty and (review.dry_run or not review.yes):
+        result["staged"] = stage(is_dry_run=True)
+    if will_write and not review.yes and not console.confirmed("write these changes?"):
+        console.message("nothing was written")
+        return exits.Exit.INTERRUPTED
+    code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
+    if will_write and review.is_staged:
+        return _follow(console, plan, stage(is_dry_run=False), review, result) or code
+    if plan.is_empty and (last := settle_stages(console, plan, review)):
+        return _resume(console, plan, last, review, result)
+    done = _write(console, plan, make_plan, functools.partial(_commit, console)) if will_write else None
+    if review.wait_s is not None and not review.dry_run and (done is not None or plan.is_owned):
+        return await_change(console, plan, done, review, result) or code
+    result["revision"] = done and done.revision
+    if not printing.print_structured(console, review.form, msgspec.json.encode(result)) and will_write:
+        console.say(f"revision {result['revision']}")
+    return code
+
+
+def check_stages(console: session.Session, plan: Plan, review: Review) -> None:
+    """Raise `RefusedError` if the options ask for a staged change that is impossible, and warn of what may surprise."""
+    owner = plan.schemas.find_owner(plan.prefix)
+    if not review.is_staged:
+        if plan.schemas.is_frozen and not plan.is_empty:
+            console.message(
+                "warning: the whole system is frozen; the keys change, but roles with `settings` wait for the thaw"
+            )
+        if owner is not None and owner.staged == staged_changes.RUNNING and not plan.is_empty:
+            text = "is running; in an early stage, this write ends it"
+            if last := kv_stages.read_if_allowed(console, owner.prefix):
+                result = "it continues after this write" if last.is_written else "this write ends it"
+                text = f"has reached stage {last.stage} of {len(last.stages)}; {result}"
+            console.message(f"warning: a staged change of this folder {text}")
+    elif owner is None or (not plan.is_empty and (plan.guard is None or plan.guard.prefix != owner.prefix)):
+        raise errors.RefusedError(
+            f"a staged change needs an owned folder that the token can read, which {format_key(plan.prefix.encode())} "
+            "is not",
+            hint="nothing was written; apply the folder once with --schema, and without --stages and --auto-revert",
+        )
+    elif plan.schemas.change is not None:
+        console.message("warning: if the change goes back, the folder's schema goes back too")
+
+
+def _stage(
+    console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review, *, is_dry_run: bool
+) -> staged_changes.Change:
+    """Plan or start a staged change, and show its stages unless they were shown for the confirmation."""
+    change = _write(console, plan, make_plan, functools.partial(_submit, console, review, is_dry_run=is_dry_run))
+    if is_dry_run or review.yes:
+        (console.say if review.form == "plain" else console.message)("\n".join(kv_stages.describe_stages(change)))
+        for warning in change.warnings:
+            console.message(f"warning: {warning}")
+    return change
+
+
+def settle_stages(console: session.Session, plan: Plan, review: Review) -> staged_changes.Change | None:
+    """Act on a plan without changes. It withdraws a change in an early stage, which a revert in git could not stop
+    otherwise. Return a change in its last stage, or one whose rejected values are still in the folder, if the command
+    should resume it.
+    """
+    owner = plan.schemas.find_owner(plan.prefix)
+    if owner is None or owner.prefix != plan.prefix or not owner.staged:
+        return None
+    if (last := kv_stages.read(console, owner.prefix)) is None:
+        return None
+    is_running = last.state == staged_changes.RUNNING
+    if is_running and last.is_written and (plan.guard is None or plan.guard.revision >= last.revision):
+        return last if review.is_staged and not review.dry_run else None
+    if last.has_problem and last.state in {staged_changes.REJECTED, staged_changes.STUCK} and review.is_staged:
+        return None if review.dry_run else last
+    if is_running:
+        console.message(f"note: this command ends the staged change by {last.author}, which has other values")
+        if review.dry_run or not (review.yes or console.confirmed("end the staged change?")):
+            return None
+    if is_running or (last.has_problem and not review.dry_run and review.yes):
+        kv_stages.withdraw(console, last)
+    return None
+
+
+def _resume(
+    console: session.Session, plan: Plan, change: staged_changes.Change, review: Review, fields: dict[str, Any]
+) -> int:
+    """Repeat the command of a staged change. If the change has failed, that passes only once its programs accept it."""
+    if change.state == staged_changes.RUNNING:
+        return _follow(console, plan, change, review, fields)
+    waiting = dataclasses.replace(review, wait_s=kv_published.WAIT_S if review.wait_s is None else review.wait_s)
+    if not (code := await_change(console, plan, None, waiting, fields)):
+        kv_stages.withdraw(console, change)
+    return code
+
+
+def _follow(
+    console: session.Session, plan: Plan, change: staged_changes.Change, review: Review, fields: dict[str, Any]
+) -> int:
+    """Follow a staged change to its end, and return the exit code."""
+    change = kv_stages.follow(console, change, is_plain=review.form == "plain")
+    fields |= {"staged": change, "revision": change.revision or None}
+    if not (code := kv_stages.exit_code(change)) and review.wait_s is not None:
+        return await_change(console, plan, None, review, fields)
+    printing.print_structured(console, review.form, msgspec.json.encode(fields))
+    if not code and change.revision and review.form == "plain":
+        console.say(f"revision {change.revision}")
+    return code
+
+
+def check_wait(console: session.Session, plan: Plan, review: Review) -> None:
+    """Raise `UsageError` if `--wait` would have nothing to wait for."""
+    if review.min_programs and not plan.is_owned:
+        hint = "give the folder a schema with `kv apply --schema`"
+        raise errors.UsageError("--min-programs requires an owned folder", hint=hint)
+    if review.wait_s is not None and not plan.is_owned:
+        if inside := [one.prefix.encode() for one in plan.schemas.stored if one.owned]:
+            console.message(f"warning: --wait waits for programs only if the prefix is in {list_keys(inside)}")
+        kv_published.require_published(console, plan.prefix, review.wait_s)
+
+
+def await_change(
+    console: session.Session, plan: Plan, done: kv.Done | None, review: Review, fields: dict[str, Any]
+) -> int:
+    """Carry out `--wait`, and return the exit code. `fields` are added to a structured result."""
+    assert review.wait_s is not None
+    if done is not None and not plan.is_owned:
+        return kv_published.await_delivery(console, plan.prefix, done, review.wait_s, review.form, fields)
+    fields |= {} if done is None else msgspec.to_builtins(done)
+    wait = kv_readers.Wait(review.wait_s, review.min_programs)
+    return kv_readers.await_programs(console, plan.prefix, wait, review.form, fields)
+
+
+def _check_size(changes: Sequence[KeyChange]) -> None:
+    hint = "nothing was written; change one subfolder, or one part of the file, at a time"
+    if len(changes) > limits.KV_TXN_CONDITIONS:
+        raise errors.TooLargeError(
+            f"too many changes for one transaction: {_count(changes)} (limit {limits.KV_TXN_CONDITIONS} keys)",
+            hint=hint,
+        )
+    if (size := sum(2 * len(change.key) + len(change.new or b"") for change in changes)) > limits.KV_TXN_BYTES:
+        raise errors.TooLargeError(
+            f"the changes are too large for one transaction: {size} bytes (limit {limits.KV_TXN_BYTES})", hint=hint
+        )
+
+
+def _commit(console: session.Session, plan: Plan) -> kv.Done | None:
+    writes = [(change.key, change.revision, change.new) for change in sorted(plan.changes)]
+    done = kv_requests.write_if_unchanged(
+        console, writes, folder=plan.guard, schema=plan.schemas.change, sections=plan.sections_change
+    )
+    return done if done.succeeded else None
+
+
+def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run: bool) -> staged_changes.Change | None:
+    request = {
+        "folder": plan.guard,
+        "writes": [{"key": one.key, "value": one.new, "revision": one.revision} for one in sorted(plan.changes)],
+        "encoding": "base64",
+        "schema": plan.schemas.change,
+        "sections": plan.sections_change,
+        "stages": review.stage_list,
+        "stage_s": review.stage_s,
+        "require_pilot": review.require_pilot or None,
+    }
+    given = {name: value for name, value in request.items() if value is not None}
+    return kv_stages.submit(console, given, is_dry_run=is_dry_run)
+
+
+def write_latest(console: session.Session, make_plan: Callable[[], Plan]) -> tuple[Plan, kv.Done]:
+    """Write a change that nobody reviews, on top of whatever other clients write. Return the plan that succeeded."""
+
+    def send(plan: Plan) -> tuple[Plan, kv.Done] | None:
+        assert plan.guard is not None, "an owned folder always has one"
+        done = kv.Done(revision=plan.guard.revision) if plan.is_empty else _commit(console, plan)
+        return None if done is None else (plan, done)
+
+    return _write(console, make_plan(), make_plan, send, is_reviewed=False)
+
+
+def _write(
+    console: session.Session,
+    shown: Plan,
+    make_plan: Callable[[], Plan],
+    send: Callable[[Plan], _T | None],
+    *,
+    is_reviewed: bool = True,
+) -> _T:
+    """Send a plan. If another client is quicker, plan again, and continue unless a reviewed difference has changed."""
+    plan, changed = shown, ""
+    for attempt in range(ATTEMPTS):
+        if plan.guard is not None and attempt >= STRICT_ATTEMPTS:
+            plan = dataclasses.replace(plan, guard=msgspec.structs.replace(plan.guard, lenient=True))
+        if (result := send(plan)) is not None:
+            return result
+        console.sleep(console.random.uniform(0, backoff.delay_s(attempt, *_PAUSES_S)))
+        try:
+            plan = make_plan()
+        except kv_checks.SchemaError as error:
+            raise errors.ConflictError(error.message, hint="another client has just changed the folder") from None
+        if is_reviewed and (changed := _describe_difference(shown, plan)):
+            break
+    raise errors.ConflictError(
+        f"nothing was written, because another client has changed {changed or 'the folder again and again'}",
+        hint="run the command again to see the new difference",
+    )
+
+
+def _describe_difference(shown: Plan, plan: Plan) -> str:
+    if (shown.old_schema, shown.schemas.change) != (plan.old_schema, plan.schemas.change):
+        return "the schema"
+    before, now = (
+        {(change.key, change.old_value, change.old and change.old.lease, change.new) for change in one.changes}
+        for one in (shown, plan)
+    )
+    before_sites, now_sites = ([(own.sections, own.changes) for own in one.effects] for one in (shown, plan))
+    return list_keys(list({key for key, *_ in before ^ now})) or ("the values by site" * (before_sites != now_sites))
+
+
+# --- output -----------------------------------------------------------------------------------------------------------
+
+
+def _count(changes: Sequence[KeyChange]) -> str:
+    counts = collections.Counter(change.action for change in changes)
+    return ", ".join(f"{counts[action]:,} to {action}" for action in _SIGNS)
+
+
+def _format_plan(plan: Plan) -> str:
+    lines = [line for change in sorted(plan.changes) for line in _format_change(change, plan)]
+    summary = _count(plan.changes)
+    if (change := plan.schemas.change) is not None:
+        action = _schema_action(plan.old_schema, change.text)
+        added, removed = checking.changed_fields(
+            *(None if text is None else checking.parse_schema(text) for text in (plan.old_schema, change.text))
+        )
+        fields = [*(f"    + {name}" for name in added), *(f"    - {name}" for name in removed)]
+        head = f"{_SIGNS[action]} schema of {format_key(change.prefix.encode())}"
+        lines[:0] = (head, *map(text_rendering.escape_invisible, fields))
+        summary += f", and the schema to {action}"
+    lines += (line for effect in plan.effects for line in format_effect(effect, plan))
+    if changes := plan.section_changes:
+        sites = {site for effect in plan.effects for change in effect.changes for site in change.sites}
+        summary += f"; {wording.count(len(changes), 'section')} to change"
+        summary += f", with an effect on {wording.count(len(sites), 'site')}"
+    return "no changes" if plan.is_empty else "\n".join((*lines, summary))
+
+
+def format_effect(effect: site_values.Effect, plan: Plan) -> Iterator[str]:
+    """A section gets a line of its own only if no value shows its change."""
+    shown = {change.section for change in effect.changes}
+    for one in (one for one in effect.sections if one.selector not in shown or one.action in {"delete", "move"}):
+        note = " (moves among the other labels)" if one.action == "move" else ""
+        yield f"{_SIGNS.get(one.action, '~')} section {text_rendering.escape_invisible(one.selector)}{note}"
+    for change in effect.changes:
+        old, new = (None if text is None else text.encode() for text in (change.old, change.new))
+        note = f" {site_text.format_place(change)}{site_text.format_author(change)}"
+        yield from _format_values(change.key.encode(), old, new, note, plan)
+    yield from (f"! {text_rendering.escape_invisible(line)}" for line in site_text.describe_losses(effect))
+
+
+def _schema_action(old: str | None, new: str | None) -> str:
+    return "create" if old is None else "delete" if new is None else "update"
+
+
+def _format_change(change: KeyChange, plan: Plan) -> Iterator[str]:
+    note = " (will no longer expire)" if change.old and change.old.lease and change.new is not None else ""
+    if author := plan.authors.get(change.key):
+        note += f" ({'deleted' if change.old is None else 'last changed'} by {text_rendering.escape_invisible(author)})"
+    if count := sum(one.overridden.get(change.key.decode(errors="replace"), 0) for one in plan.effects):
+        note += f" (overridden at {wording.count(count, 'site')})"
+    return _format_values(change.key, change.old_value, change.new, note, plan)
+
+
+def _format_values(key: bytes, before: bytes | None, after: bytes | None, note: str, plan: Plan) -> Iterator[str]:
+    head = f"{'+' if before is None else '-' if after is None else '~'} {format_key(key)}"
+    if plan.schemas.hides(key):
+        hidden = (kv_schemas.HIDDEN for data in (before, after) if data is not None)
+        yield f"{head}: {' -> '.join(hidden)}{note}"
+        return
+    old, new = (None if data is None else data.decode(errors="backslashreplace") for data in (before, after))
+    texts = [text for text in (old, new) if text is not None]
+    if all(len(text) <= INLINE_CHARACTERS and "\n" not in text.strip() for text in texts):
+        yield f"{head}: {' -> '.join(map(_format_value, texts))}{note}"
+        return
+    yield f"{head}:{note}"
+    end = -1 if all(text.endswith("\n") for text in texts) else None
+    for line in line_diff.unified(*(() if text is None else text[:end].split("\n") for text in (old, new))):
+        yield f"    {text_rendering.escape_invisible(line)}"
+
+
+def _format_value(text: str) -> str:
+    """Quote a value if its extent would be unclear."""
+    is_clear = text and text == text.strip() and text.isprintable() and "->" not in text and not text.startswith('"')
+    return text if is_clear else text_rendering.escape_invisible(json.dumps(text, ensure_ascii=False))
+
+
+def _colourise(line: str) -> str:
+    code = _COLOURS.get(line.removeprefix("    ")[:1])
+    return f"\x1b[{code}m{line}\x1b[0m" if code else line
+
+
+def _plan_to_json(plan: Plan) -> dict[str, Any]:
+    result: dict[str, Any] = {"changes": [_to_json(change) for change in sorted(plan.changes)], "revision": None}
+    if (change := plan.schemas.change) is not None:
+        old, new = (text and msgspec.json.decode(text) for text in (plan.old_schema, change.text))
+        action = _schema_action(plan.old_schema, change.text)
+        result["schema"] = {"action": action, "prefix": change.prefix, "old": old, "new": new}
+    if plan.effects:
+        result["sites"] = plan.effects
+    return result
+
+
+def _to_json(change: KeyChange) -> dict[str, str | None]:
+    parts = {"key": change.key, "old": change.old_value, "new": change.new}
+    try:
+        fields = {name: None if data is None else data.decode() for name, data in parts.items()}
+    except UnicodeDecodeError:
+        fields = {name: None if data is None else key_requests.to_base64(data) for name, data in parts.items()}
+        fields["encoding"] = "base64"
+    return {"action": change.action, **fields}

@@ -1,0 +1,216 @@
+"""Defines `tiercast kv exec`, which runs a program with a folder of keys as environment variables.
+
+Invariant: whoever writes the keys cannot replace an inherited variable.
+"""
+
+import contextlib
+import os
+import pathlib
+import shutil
+import signal
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from typing import Any, NoReturn
+
+import click
+import msgspec
+
+from tiercast import errors, transport
+from tiercast.api import kv
+from tiercast.common import key_shapes, limits
+from tiercast.connection import key_requests
+from tiercast.connection.portable import runtimes
+from tiercast.settings import deferred, reports, sources
+from tiercast_cli.console import options, session
+from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
+from tiercast_cli.keys.settings import program_runs, program_turns, site_text
+from tiercast_core.settings import settings_variables
+
+RETRY_S = 15.0  # as in the Python client
+SCHEMAS_S = 2.0  # they only give warnings, so they must not delay a start from the cache for long
+
+_restart_options = options.combine(
+    click.option("--restart", is_flag=True, help="Restart COMMAND when a variable changes."),
+    click.option(
+        "--ready",
+        metavar="COMMAND",
+        help="Acknowledge new values only after this check has succeeded, and return to the last good values if the "
+        "program exits within 60s or does not become ready.",
+    ),
+    click.option(
+        "--ready-timeout",
+        type=options.Duration(),
+        help=f"Give the program this long to become ready [default: {program_runs.READY_TIMEOUT_S:g}s].",
+    ),
+    click.option(
+        "--stop-scope",
+        type=click.Choice(("all", "main")),
+        help="With main, signal a child process only after its parent has exited [default: all].",
+    ),
+    click.option(
+        "--stop-timeout",
+        type=options.Duration(),
+        help=f"Kill the program this long after SIGTERM [default: {limits.STOP_TIMEOUT_S:g}s, only for a restart].",
+    ),
+    click.option("--spread", type=options.Duration(), help="Delay each restart by a random time up to this duration."),
+    click.option(
+        "--turns",
+        metavar="NAME",
+        help="Take turns with the replicas that have the same account, folder and NAME, so that one of them stays "
+        "ready. If the first replica rejects new values, the others do not try them. It requires --ready.",
+    ),
+)
+
+
+@click.command(name="exec", cls=kv_programs.ProgramRequiredCommand)
+@click.argument("prefix")
+@_restart_options
+@click.option(
+    "--env-prefix", metavar="TEXT", help="Begin the names with this text, which may be empty, instead of PREFIX."
+)
+@click.option(
+    "--separator",
+    default="_",
+    metavar="TEXT",
+    help="Replace the slashes of a key with this text instead of _. With __, pydantic-settings and Dynaconf read "
+    "nested settings.",
+)
+@click.option(
+    "--env-json",
+    metavar="NAME",
+    help="Pass the whole folder as a JSON object in this one variable, such as SPRING_APPLICATION_JSON for Spring Boot "
+    "or NODE_CONFIG for node-config. Lists and the spelling of names then arrive unchanged.",
+)
+@click.option("--secrets", metavar="PREFIX", help="Also pass the secrets in this folder, as if they were keys.")
+@click.option(
+    "--cache",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=pathlib.Path),
+    help="Save the keys in this file, and start from it during an outage.",
+)
+@click.option(
+    "--secret-cache",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=pathlib.Path),
+    help="Also save the secrets for a start during an outage, in this private but unencrypted file.",
+)
+@kv_published.local_options
+@options.system
+def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: str | None, **given: Any) -> int:  # noqa: ANN401 click's values
+    """Run COMMAND on this machine, with the keys in a folder as environment variables.
+
+    The key shop/db/port becomes SHOP_DB_PORT. An inherited variable is never replaced. If the folder is empty or a key
+    cannot be a variable, the exit code is 3, and otherwise that of COMMAND. To run a command on servers, use
+    `tiercast exec`.
+    """
+    console, words = session.current(), kv_programs.program()
+    variables = _choose_converter(prefix, given.pop("env_json"), given.pop("env_prefix"), given.pop("separator"))
+    secret_cache, restarts = given.pop("secret_cache"), _read_restart_options(given)
+    if secret_cache is not None and secrets is None:
+        raise errors.UsageError("--secret-cache requires --secrets")
+    if restarts is not None and restarts.turns and socket is not None:
+        hint = "omit --local, or run the program as a role with `settings` and `settings_turns`"
+        raise errors.UsageError("--turns cannot be used with --local, because the coordinator grants turns", hint=hint)
+    source: sources.Source
+    turns: program_turns.Turns[Any] | None = None
+    if socket is None:
+        api = transport.create(console.system(), RETRY_S)
+        source = sources.Store(lambda: api, prefix, secrets, secret_cache)
+        source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
+        if isinstance(variables, settings_variables.JsonVariable):
+            variables.shapes = _read_shapes(console, source.prefix)
+        if restarts is not None and restarts.turns:
+            turns = program_turns.Turns(console, api, restarts.turns)
+            source.send_report = turns.send
+    elif secrets is None:
+        source = sources.Published(socket, prefix, words[0])
+    else:
+        hint = "omit --local, or let a role give the program its secrets"
+        raise errors.UsageError("--secrets cannot be used with --local, because secrets are not published", hint=hint)
+    if restarts is None:
+        source.send_report = None
+    settings = deferred.DeferredSettings(source, variables, cache, pathlib.Path(words[0]).name)
+    with kv_programs.printing_client_log(console, "warning: "), settings:
+        runtimes.run(settings.begin(runtimes.BLOCKING))
+        if restarts is None:
+            settings.save(latest := settings.latest)
+            program_runs.warn_of_overrides(console, latest.settings)
+            _replace_process(words, program_runs.build_environment(console, latest.settings))
+        runner = program_runs.Runner(console, words, settings, restarts, turns)
+        code = runner.run()
+    if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
+        is_sent = threading.Event()
+        reports.after_last_reports(source, is_sent.set)
+        is_sent.wait()
+    return code
+
+
+def _choose_converter(
+    prefix: str, json_name: str | None, env_prefix: str | None, separator: str
+) -> settings_variables.Converter:
+    if json_name is None:
+        return settings_variables.choose_names(prefix, env_prefix, separator)
+    if env_prefix is not None or separator != "_":
+        raise errors.UsageError("--env-json cannot be used with --env-prefix or --separator")
+    converter = settings_variables.JsonVariable(prefix, json_name)
+    if json_name in session.current().environment:
+        hint = "unset the variable, and move its settings into the folder"
+        raise errors.UsageError(f"{json_name} is already set, so the program would get none of the keys", hint=hint)
+    return converter
+
+
+def _read_shapes(console: session.Session, folder: str) -> list[tuple[str, key_shapes.Shape]]:
+    """Return the schemas of a folder with their prefixes, or none during an outage."""
+    ask = msgspec.structs.replace(key_requests.get("schemas", {"key": folder}, patient=False), limit_s=SCHEMAS_S)
+    with contextlib.suppress(errors.TiercastError):
+        found = console.client().call(ask).as_(kv.FolderSchemas).schemas
+        return [(one.prefix, key_shapes.Shape(msgspec.json.decode(one.text))) for one in found]
+    return []
+
+
+def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
+    """Return None without --restart."""
+    if not given.pop("restart"):
+        if unused := next((name for name, value in given.items() if value is not None), ""):
+            raise errors.UsageError(f"--{unused.replace('_', '-')} requires --restart")
+        return None
+    ready = [] if given["ready"] is None else kv_programs.split_command("--ready", given["ready"])
+    if ready and not shutil.which(ready[0], path=session.current().environment.get("PATH")):
+        raise errors.UsageError(f"--ready cannot be run: {ready[0]} is not an executable program")
+    if (timeout_s := given["ready_timeout"]) is not None and not ready:
+        raise errors.UsageError("--ready-timeout requires --ready")
+    if timeout_s is not None and timeout_s < (least_s := 2 * program_runs.STARTUP_S):
+        raise errors.UsageError(f"--ready-timeout is too short: {timeout_s:g}s (minimum {least_s:g}s)")
+    if given["turns"] is not None:
+        _check_turns(given["turns"], has_ready=bool(ready), has_spread=given["spread"] is not None)
+    return program_runs.Options(
+        ready=ready,
+        ready_timeout_s=timeout_s or program_runs.READY_TIMEOUT_S,
+        stops_main_only=given["stop_scope"] == "main",
+        stop_timeout_s=given["stop_timeout"],
+        spread_s=given["spread"] or 0.0,
+        turns=given["turns"] or "",
+    )
+
+
+def _check_turns(name: str, *, has_ready: bool, has_spread: bool) -> None:
+    if not has_ready:
+        raise errors.UsageError("--turns requires --ready", hint="a turn ends when the readiness check succeeds")
+    if has_spread:
+        raise errors.UsageError("--turns cannot be used with --spread", hint="omit --spread")
+    if not (0 < len(name) <= limits.NAME_CHARACTERS and name.isprintable()) or name.startswith("-"):
+        rule = f"1 to {limits.NAME_CHARACTERS} printable characters, and must not begin with a hyphen"
+        raise errors.UsageError(f"the name in --turns must have {rule}", hint="name the service, as in --turns shop")
+
+
+def _replace_process(words: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
+    """Become the program, so that it receives every signal itself."""
+    sys.stderr.flush()
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the program would inherit that
+        signal.signal(number, signal.SIG_DFL)
+    terminal_signals.unblock()
+    try:
+        os.execvpe(words[0], list(words), environment)  # noqa: S606 the user's own command
+    except (OSError, ValueError) as error:
+        raise user_command.start_error(words, error) from error

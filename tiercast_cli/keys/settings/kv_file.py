@@ -1,0 +1,263 @@
+"""Reads and writes the files of `tiercast kv apply`. Does no I/O. Key names are relative to the folder.
+
+Invariant: a file that this module has written reads back as exactly the same keys, except that an owned folder has
+only one spelling of null.
+"""
+
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from tiercast.api import findings, kv
+from tiercast.common import key_tree, wording
+from tiercast_cli.console.output import findings as findings_output
+from tiercast_cli.keys.settings import settings_formats, settings_keys
+from tiercast_core.document.key_schemas import checking
+from tiercast_core.formats import document_stream, positions
+
+_WORD: Final = re.compile(r"\w[\w./@+-]*")
+_NAME: Final = re.compile(rf"{_WORD.pattern}|\$optional|(site|label):[\w./@+=-]+")
+_INDENT: Final = "  "
+_NOTHING_RESET: Final = "!reset removes nothing at {}, because no earlier file has that name"
+
+
+class Layers(NamedTuple):
+    """The merged content of several files, which still has its types and positions."""
+
+    root: settings_keys.Node
+    files: Mapping[str, str]
+    blank: Sequence[str]
+    """The names of the files that have only comments."""
+    warnings: Sequence[str] = ()
+
+
+class Keys(NamedTuple):
+    texts: dict[str, str]
+    warnings: list[str]
+
+
+class Tagged(NamedTuple):
+    """An entry for `format_document` that has a tag. The value of `!reset` is None."""
+
+    tag: str
+    value: Any
+
+
+def read(files: Sequence[tuple[str, str]]) -> Layers:
+    """Merge files, each given as its name and its text. Raises `InvalidError` with the position of each mistake."""
+    root, warnings = None, []
+    for name, text in files:
+        layer = settings_formats.read(name, text)
+        warnings += layer.warnings
+        for form, found in itertools.groupby(sorted(_find_surprises(root, layer.root)), key=lambda one: one[0]):
+            warnings.append(form.format(wording.listing((str(position) for _, position in found), 20)))
+        root = override(root, layer.root).without_tags()
+    assert root is not None
+    blank = [name for name, text in files if document_stream.is_blank(text)]
+    return Layers(root, dict(files), blank, warnings)
+
+
+def _find_surprises(
+    earlier: settings_keys.Node | None, later: settings_keys.Node
+) -> Iterator[tuple[str, positions.Position]]:
+    """Yield a warning and a position for each entry of a layer that probably does not do what its author expects."""
+    below = earlier.value if earlier and isinstance(earlier.value, dict) else {}
+    if later.mark.tag == positions.RESET and earlier is None:
+        yield _NOTHING_RESET, later.position
+    elif below and later.is_empty:
+        yield settings_keys.EMPTIED, later.position
+    elif isinstance(later.value, dict) and not later.mark.tag:
+        for name, node in later.value.items():
+            yield from _find_surprises(below.get(name), node)
+
+
+def without_quotations(found: findings.Finding) -> findings.Finding:
+    """Return an error of `read` without any part of the file. Only the messages about syntax are fixed texts."""
+    is_fixed = found.message.startswith("syntax: ") and "*" not in found.message
+    message = found.message if is_fixed else "this entry is invalid, such as a repeated name, a tag or an unknown alias"
+    hint = "details are hidden, because the file may contain a password; put a text with special characters in quotes"
+    hint = found.hint if found.hint == settings_formats.CONVERT else hint
+    return findings.Finding(found.rule, found.severity, (), message, hint, found.file, found.line, found.column)
+
+
+def override(earlier: settings_keys.Node | None, later: settings_keys.Node) -> settings_keys.Node:
+    """Merge two mappings name by name. Any other value, or one with a tag, replaces the earlier one. The result has
+    the tags with which it does to a further value what the two would do in turn.
+    """
+    if earlier is None or later.mark.tag or not isinstance(later.value, dict):
+        return later
+    if earlier.mark.tag == positions.RESET or not isinstance(earlier.value, dict):
+        return later.with_tag(positions.OVERRIDE)
+    changed = {name: override(earlier.value.get(name), below) for name, below in later.value.items()}
+    return later._replace(value=earlier.value | changed).with_tag(earlier.mark.tag)
+
+
+def to_keys(layers: Layers, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> Keys:
+    """Return the keys for a folder, given the schemas at, above and below it. The folder's name is absolute and ends in
+    a slash. Raises `InvalidError` with the position of each value that cannot be stored.
+    """
+    schemas = list(schemas)
+    kept, warnings = dict(layers.root.value), list(layers.warnings)
+    index = index_schemas(folder, schemas)
+    governing = max((one for one in schemas if folder.startswith(one.prefix)), key=lambda one: one.owned, default=None)
+    if governing and (names := list(filter(settings_keys.is_annotation, kept))):
+        checker = checking.Checker(
+            governing.prefix.encode(), msgspec.json.decode(governing.text), owned=governing.owned
+        )
+        for name in names:
+            if name not in index[""].shape.names and _is_rejected(name, kept[name], folder, checker, index):
+                node = kept.pop(name)
+                if name != "$schema" and index[""].shape.allows(name):
+                    warnings.append(f"{node.position}: skipped this entry with `x-`, whose value breaks the schema")
+    keys = _convert(layers._replace(root=layers.root._replace(value=kept)), index)
+    return Keys(keys.texts, [*map(wording.escape_line_breaks, warnings), *keys.warnings])
+
+
+def _is_rejected(
+    name: str,
+    node: settings_keys.Node,
+    folder: str,
+    checker: checking.Checker,
+    schemas: Mapping[str, settings_keys.Schema],
+) -> bool:
+    """Return whether the folder's schema would reject a top-level entry."""
+    conversion = settings_keys.Conversion(schemas)
+    conversion.add_folder(node._replace(value={name: node}), conversion.root)
+    values = {(folder + key).encode(): text.encode() for key, text in conversion.texts.items()}
+    if conversion.errors or any(itertools.starmap(checker.problem, values.items())):
+        return True
+    return name not in conversion.texts and any(checker.problems_across_keys(f"{folder}{name}/".encode(), values))
+
+
+def parse(file: str, text: str) -> dict[str, str]:
+    """Return the keys of one file for a folder without a schema. Raises `InvalidError`."""
+    return to_keys(read([(file, text)])).texts
+
+
+def index_schemas(folder: str, schemas: Iterable[kv.FolderSchema]) -> dict[str, settings_keys.Schema]:
+    """Return the schemas by the relative name at which each begins to apply. An owned folder's schema wins."""
+    found = {}
+    for one in sorted(schemas, key=lambda one: one.owned):
+        shape = checking.Checker(b"", msgspec.json.decode(one.text)).shape
+        if folder.startswith(one.prefix):
+            found[""] = settings_keys.Schema(shape.at(folder[len(one.prefix) :].split("/")[:-1]), one.owned)
+        elif one.prefix.startswith(folder):
+            found[one.prefix[len(folder) : -1]] = settings_keys.Schema(shape, one.owned)
+    return found
+
+
+def raise_for(errors: Sequence[findings.Finding], layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> None:
+    """Raise `InvalidError` if there are errors. The files are quoted only if they cannot contain a password."""
+    if errors:
+        may_show_secret = any(schema.shape.holds_secret for schema in schemas.values())
+        raise findings_output.InvalidError(errors, {} if may_show_secret else layers.files)
+
+
+def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> Keys:
+    conversion = settings_keys.Conversion(schemas)
+    conversion.add_folder(layers.root, conversion.root)
+    conversion.check_dotted_names()
+    raise_for(conversion.errors, layers, schemas)
+    return Keys(conversion.texts, conversion.warnings)
+
+
+def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> str:
+    """Return the text of a `yaml` or `json` file for `to_keys`. Raises `ShapeError` if no file can hold the keys."""
+    owned = index_schemas(folder, (one for one in schemas if one.owned))
+    conversion = settings_keys.Conversion(owned)
+    text = format_document(spell(key_tree.nest(keys), conversion.root, conversion, form), form)
+    try:
+        found = _convert(read([("", text)]), owned).texts
+    except findings_output.InvalidError as error:
+        raise key_tree.ShapeError(f"no file can hold these keys: {error.findings[0].message}") from None
+    check_unchanged(keys, found)
+    return text
+
+
+def check_unchanged(keys: Mapping[str, str], found: Mapping[str, str]) -> None:
+    """Raise `ShapeError` unless the keys that were written have been read back."""
+    for name, value in keys.items():
+        if found.get(name) not in {value, key_tree.YAML_WORDS.get(value, value)}:
+            raise key_tree.ShapeError(f"no file can hold the key {name!r} unchanged")
+
+
+def format_document(document: Mapping[str, Any], form: str) -> str:
+    """Return the text of a file, given the result of `spell`."""
+    if form == "json":
+        return msgspec.json.format(msgspec.json.encode(document)).decode() + "\n"
+    return "".join(_yaml_entries(document, "")) or "{}\n"
+
+
+def spell(
+    folder: Mapping[str, Any], place: settings_keys.Place, conversion: settings_keys.Conversion, form: str
+) -> dict[str, Any]:
+    """Replace each text of a nested folder with its spelling in the file."""
+    scalar = _json_value if form == "json" else _yaml_value
+    siblings = {**place.base, **folder} if isinstance(place.base, dict) else folder
+    return {
+        name: scalar(value, child) if isinstance(value := folder[name], str) else spell(value, child, conversion, form)
+        for name, child in conversion.children(place, folder, siblings)
+    }
+
+
+def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
+    """Return whether a file with the single name `key` gives this text at a place."""
+    conversion = settings_keys.Conversion({})
+    try:
+        root = settings_formats.read("", file).root
+    except findings_output.InvalidError:
+        return False
+    if root.value.keys() == {"key"}:
+        conversion.add(root.value["key"], place._replace(base=None))
+    return conversion.texts == {place.name: text} and not (conversion.errors or conversion.removed)
+
+
+def _is_null(text: str, place: settings_keys.Place) -> bool:
+    return place.schema.is_owned and key_tree.YAML_WORDS.get(text) == "null" and place.schema.shape.decode(text) is None
+
+
+def _json_value(text: str, place: settings_keys.Place) -> object:
+    if _is_null(text, place):
+        return None
+    try:
+        msgspec.json.decode(text, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError):
+        return text
+    return msgspec.Raw(text) if _reads_back(f'{{"key": {text}}}', text, place) else text
+
+
+def _yaml_entries(folder: Mapping[str, Any], indent: str) -> Iterator[str]:
+    for name, entry in folder.items():
+        head = f"{indent}{name if _NAME.fullmatch(name) else _quote(name)}:"
+        head, value = (f"{head} {entry.tag}", entry.value) if isinstance(entry, Tagged) else (head, entry)
+        if value is None or value == {}:
+            yield head + ("\n" if value is None else " {}\n")
+        elif isinstance(value, str):
+            yield head + " " + re.sub(r"\n(?=.)", "\n" + indent, value) + "\n"
+        else:
+            yield head + "\n"
+            yield from _yaml_entries(value, indent + _INDENT)
+
+
+def _yaml_value(text: str, place: settings_keys.Place) -> str:
+    """Return the most readable spelling of a value that reads back unchanged."""
+    if (_WORD.fullmatch(text) and not place.schema.is_owned) or _is_null(text, place):
+        return text
+    if not text or not text.replace("\n", "").isprintable():
+        return _quote(text)
+    if "\n" in text:
+        lines = (line and _INDENT + line for line in text.removesuffix("\n").split("\n"))
+        spelling = "\n".join(("|" if text.endswith("\n") else "|-", *lines))
+    elif _reads_back(f"key: {text}\n", text, place):
+        return text
+    else:
+        spelling = "'" + text.replace("'", "''") + "'"
+    return spelling if _reads_back(f"key: {spelling}\n", text, place) else _quote(text)
+
+
+def _quote(text: str) -> str:
+    quoted = msgspec.json.encode(text).decode()
+    return "".join(char if char.isprintable() else f"\\U{ord(char):08x}" for char in quoted)

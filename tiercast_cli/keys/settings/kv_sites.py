@@ -1,0 +1,38 @@
+"""Reads the values that one site has, for `tiercast kv get --site` and `tiercast kv export --site`."""
+
+from tiercast import errors
+from tiercast.api import kv, site_values
+from tiercast.common import wording
+from tiercast.connection import key_requests
+from tiercast_cli.console import session
+from tiercast_cli.keys.settings import site_text
+
+
+def reject_empty(site: str | None) -> None:
+    if site == "":
+        raise errors.UsageError("--site is empty", hint="name a site")
+
+
+def read(console: session.Session, key: str, site: str | None = None) -> site_values.FolderSites:
+    """Return the values by site of the owned folder that contains a key, and warn of its invalid sites. Raises
+    `RefusedError` if the given site does not have the folder.
+    """
+    reject_empty(site)
+    ask = key_requests.get("sites", {"key": key, **({"site": site} if site else {})})
+    found = console.client().call(ask).as_(site_values.FolderSites)
+    for group, text in zip(found.invalid, site_text.describe_invalid(found.prefix, found.invalid), strict=True):
+        if site and not group.has_values:
+            raise errors.RefusedError(text, hint="correct the site's labels, or the sections with `tiercast kv apply`")
+        console.message(f"warning: {text}")
+    return found
+
+
+def to_item(value: site_values.Value) -> kv.Item:
+    """Convert a value that the site has. If the value is in base64, the key of an item is too."""
+    fields = {name: getattr(value, name) for name in kv.Item.__struct_fields__}
+    return kv.Item(**fields | ({"key": key_requests.to_base64(value.key.encode())} if value.encoding else {}))
+
+
+def describe_source(words: str, section: str) -> str:
+    names = {"": "the base", site_values.KEPT: "an earlier version of the folder, which the site keeps"}
+    return f"{words} {names.get(section, f'the section {wording.escape_line_breaks(section)}')}"

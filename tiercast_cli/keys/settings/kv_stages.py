@@ -1,0 +1,262 @@
+"""Starts and follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
+
+import collections
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import click
+import msgspec
+
+from tiercast import errors
+from tiercast.api import readers, staged_changes
+from tiercast.common import durations, key_names, wording
+from tiercast.connection import api_client, key_requests, polling
+from tiercast_cli.console import exits, options, session
+from tiercast_cli.console.output import printing
+from tiercast_cli.keys import kv_requests
+
+POLL_S: Final = 0.5
+OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
+RETURN_S: Final = 10.0  # for which `kv abort` waits until the programs have the earlier values
+_UNCONFIRMED: Final = {
+    readers.WAITING: "no answer yet",
+    readers.REJECTED: "the earlier values are rejected",
+    readers.CALLBACK_FAILED: "on_change has failed",
+    readers.INVALID_SITE: "the site has no valid earlier values",
+    readers.SILENT: "no recent report",
+}
+_ADVICE: Final = {
+    staged_changes.REJECTED: "correct the settings, and run the command again",
+    staged_changes.WENT_BACK: "correct the settings, and run the command again; if the values are right and the "
+    "program is at fault, a plain apply (without --stages and --auto-revert) passes",
+}
+_EXITS: Final = {staged_changes.PASSED: exits.Exit.OK, staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED}
+_ENDINGS: Final = {
+    staged_changes.PASSED: "has passed",
+    staged_changes.WENT_BACK: "went back",
+    staged_changes.STUCK: "could not go back",
+    staged_changes.ABORTED: "went back",
+    staged_changes.SUPERSEDED: "was superseded",
+    staged_changes.REJECTED: "was written, but has failed",
+}
+_COMPLETED: Final = frozenset({staged_changes.PASSED, staged_changes.REJECTED})
+
+
+def _name(prefix: str) -> str:
+    return wording.escape_line_breaks(prefix.removeprefix(key_names.ROOT))
+
+
+def submit(
+    console: session.Session, request: Mapping[str, object], *, is_dry_run: bool
+) -> staged_changes.Change | None:
+    """Plan or start a change. Return None if the folder has changed since it was read."""
+    answer = kv_requests.post(console, "staged/plan" if is_dry_run else "staged", dict(request))
+    return answer.as_(staged_changes.Found).change
+
+
+def read(console: session.Session, folder: str) -> staged_changes.Change | None:
+    return console.client().call(key_requests.get("staged", {"prefix": folder})).as_(staged_changes.Found).change
+
+
+def read_if_allowed(console: session.Session, folder: str) -> staged_changes.Change | None:
+    """Like `read`, but return None if the token cannot read the whole folder."""
+    try:
+        return read(console, folder)
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.NotAllowedError.code:
+            raise
+    return None
+
+
+def withdraw(console: session.Session, change: staged_changes.Change) -> None:
+    """Tell the coordinator that the folder's own keys are wanted, and not the change."""
+    request = {"prefix": change.prefix, "id": change.id, "keeps_folder": True}
+    after = kv_requests.post(console, "abort", request).as_(staged_changes.Found).change
+    if change.state == staged_changes.RUNNING and after is not None and after.id == change.id:
+        is_written = after.is_written and after.state in {staged_changes.RUNNING, *_COMPLETED}
+        if is_written:
+            message = "the staged change has just been written to the folder"
+            raise errors.ConflictError(message, hint="run the command again to see the new difference")
+        console.message("\n".join((f"ended the staged change by {change.author}", *_describe_return(after))))
+
+
+# --- texts ------------------------------------------------------------------------------------------------------------
+
+
+def describe_stages(change: staged_changes.Change) -> Iterator[str]:
+    """Yield the lines about who gets a change when."""
+    time = durations.format_option(change.stage_s)
+    for number, one in enumerate(change.stages, 1):
+        chosen = [site for site in one.sites if site not in one.added]
+        receivers = [_list_sites(chosen)] if chosen else []
+        receivers += ["the clients of the coordinator"] if number == len(change.stages) else []
+        yield f"stage {number} of {len(change.stages)} ({one.selector}, {time}): {' and '.join(receivers) or 'no site'}"
+        if one.added:
+            yield f"added to stage {number}, to try values that would otherwise be untried: {_list_sites(one.added)}"
+    for cause, sites in change.left_for_last.items():
+        yield f"left for the last stage ({cause}): {wording.listing(sites)}"
+
+
+def _list_sites(sites: Sequence[str]) -> str:
+    return f"{wording.count(len(sites), 'site')} ({wording.listing(sites)})"
+
+
+def _describe_cause(change: staged_changes.Change) -> str:
+    reason = change.reason and f": {wording.escape_line_breaks(change.reason)}"
+    return f"stage {change.stage} of {len(change.stages)}: {change.cause}{reason}"
+
+
+def _describe_return(change: staged_changes.Change) -> Iterator[str]:
+    reached, total = len(change.reached_sites), sum(len(one.sites) for one in change.stages)
+    if change.state == staged_changes.STUCK:
+        yield "the change could not go back, so its values are still in the folder"
+    elif change.state == staged_changes.REJECTED:
+        yield "the change stays in the folder, because no failing program had confirmed the previous values"
+    elif change.is_written:
+        yield f"went back everywhere; the folder had the change from revision {change.revision}"
+    elif reached and change.state == staged_changes.SUPERSEDED:
+        yield f"the change had reached {wording.count(reached, 'site')}; the folder's current values apply again"
+    elif reached:
+        spared = f"; {wording.count(total - reached, 'site')} never received the change" if total > reached else ""
+        yield f"went back at {wording.count(reached, 'site')}{spared}"
+    else:
+        yield "nobody has received the change"
+    yield from change.notes
+
+
+def describe(change: staged_changes.Change) -> Iterator[str]:
+    """Yield the lines about a change that is running, or whose problem is open."""
+    head = f"the staged change of {_name(change.prefix)} by {change.author}"
+    if change.state == staged_changes.RUNNING:
+        yield f"{head} is in stage {change.stage} of {len(change.stages)}, and waits for {change.waits_for}"
+    elif change.has_problem:
+        yield f"{head} {_ENDINGS.get(change.state, change.state)} in {_describe_cause(change)}"
+
+
+def describe_history(change: staged_changes.Change) -> Iterator[str]:
+    """Yield a line for each recent change of a folder, newest first."""
+    is_running = change.state == staged_changes.RUNNING
+    yield from describe(change) if is_running else ()
+    ended: list[staged_changes.Change | staged_changes.Outcome] = [change, *change.earlier]
+    for one in ended[is_running:]:
+        ending = f"{_ENDINGS.get(one.state, one.state)}{one.cause and ': '}{one.cause}"
+        yield f"{wording.format_time(one.ended)}: a staged change of {_name(change.prefix)} by {one.author} {ending}"
+
+
+# --- following --------------------------------------------------------------------------------------------------------
+
+
+def follow(console: session.Session, change: staged_changes.Change, *, is_plain: bool) -> staged_changes.Change:
+    """Print the progress of a change until it has ended, and return its last state."""
+    say, printed, waits_for = console.say if is_plain else console.message, 0, ""
+    while True:
+        for number, one in enumerate(change.stages[printed:], printed + 1):
+            if one.result:
+                say(f"stage {number} of {len(change.stages)}: {one.result}")
+                printed = number
+        if change.state != staged_changes.RUNNING:
+            break
+        if change.waits_for and change.waits_for != waits_for:
+            waits_for = change.waits_for
+            console.progress(f"stage {change.stage} of {len(change.stages)}: waiting for {waits_for}")
+        try:
+            console.sleep(POLL_S)
+            change = _read_again(console, change)
+        except (KeyboardInterrupt, errors.TiercastError):
+            console.message(f"the change continues; `tiercast kv abort {_name(change.prefix)}` ends it")
+            raise
+    for line in _describe_end(change):
+        say(line)
+    if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
+        console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
+    elif change.state in _ADVICE:
+        console.message(f"hint: {_ADVICE[change.state]}")
+    return change
+
+
+def _describe_end(change: staged_changes.Change) -> Iterator[str]:
+    if change.state == staged_changes.PASSED:
+        yield from change.notes if change.stages else ("the change has passed",)
+    elif not change.stages:
+        yield f"the change {_ENDINGS.get(change.state, change.state)}: {change.cause}"
+    else:
+        yield _describe_cause(change)
+        yield from _describe_return(change)
+
+
+def _read_through_outages(console: session.Session, folder: str) -> staged_changes.Change | None:
+    deadline = console.clock.monotonic() + OUTAGE_S
+    while True:
+        try:
+            return read(console, folder)
+        except errors.TiercastError as error:
+            is_outage = exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
+            if not is_outage or console.clock.monotonic() >= deadline:
+                raise
+            console.progress(f"{error.message}; retrying")
+            console.sleep(kv_requests.AGAIN_S)
+
+
+def _read_again(console: session.Session, known: staged_changes.Change) -> staged_changes.Change:
+    """Return the current state of a change. Of one that another change has followed, only the outcome is left."""
+    last = _read_through_outages(console, known.prefix)
+    if last is not None and last.id == known.id:
+        return last
+    for one in () if last is None else last.earlier:
+        if one.id == known.id:
+            return staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(one))
+    raise errors.UnknownOutcomeError("the coordinator no longer knows the change", hint="run the command again")
+
+
+def exit_code(change: staged_changes.Change) -> int:
+    if change.has_timed_out and change.state == staged_changes.WENT_BACK:
+        return exits.Exit.TIMED_OUT
+    return _EXITS.get(change.state, exits.Exit.FAILED)
+
+
+def _describe_unconfirmed(console: session.Session, change: staged_changes.Change) -> Iterator[str]:
+    """Wait briefly, and yield the lines about the programs that a change has reached, and that have not gone back."""
+    ask = key_requests.get("readers", {"prefix": change.prefix, "wait": f"{RETURN_S:g}s"})
+    try:
+        answer = console.client().call(msgspec.structs.replace(ask, timeout_s=RETURN_S + polling.SLACK_S))
+    except errors.TiercastError as error:
+        yield f"the programs could not be checked: {error.message}"
+        return
+    state, reached = answer.as_(readers.Readers), set(change.reached_sites)
+    groups = collections.defaultdict[str, dict[str, None]](dict)
+    for one in state.readers:
+        if one.state in _UNCONFIRMED and (one.site in reached if one.server else change.is_written):
+            groups[one.postponed or _UNCONFIRMED[one.state]][f"{one.role or one.program} on {one.host}"] = None
+    for cause, programs in groups.items():
+        yield f"{wording.listing(programs, 10)} may still run the withdrawn values: {cause}"
+    if state.waiting_servers:
+        yield f"the programs on {wording.listing(state.waiting_servers)} could not be checked"
+
+
+@click.command(epilog=options.examples("tiercast kv abort till/"))
+@click.argument("prefix")
+@options.system
+@printing.output_option("plain", "json", "yaml")
+def abort(prefix: str, form: str) -> int:
+    """End the staged change of a folder, which goes back.
+
+    Keys that have been written since then keep their values. If the folder's last staged change has already failed, the
+    command closes its problem. If there is nothing to end, the exit code is 4.
+    """
+    console, folder = session.current(), key_names.absolute(prefix).removesuffix("/") + "/"
+    before = read(console, folder)
+    if before is None or not (before.state == staged_changes.RUNNING or before.has_problem):
+        last = "" if before is None else f"; the last one {_ENDINGS.get(before.state, before.state)}"
+        hint = f"to undo a change, see `tiercast kv history {_name(folder)} --prefix`"
+        raise errors.RefusedError(f"no staged change of {_name(folder)} is running{last}", hint=hint)
+    answer = kv_requests.post(console, "abort", {"prefix": folder, "id": before.id})
+    after = answer.as_(staged_changes.Found).change
+    was_running = before.state == staged_changes.RUNNING
+    if after is None or after.id != before.id or (was_running and after.state in _COMPLETED):
+        raise errors.ConflictError("the staged change has just ended by itself", hint="see `tiercast kv readers`")
+    if not printing.print_structured(console, form, answer.body):
+        console.say("\n".join(_describe_end(after)) if was_running else "closed the problem of the last staged change")
+    if was_running and after.state != staged_changes.STUCK and (after.reached_sites or after.is_written):
+        for line in _describe_unconfirmed(console, after):
+            console.message(f"warning: {wording.escape_line_breaks(line)}")
+    return exits.Exit.FAILED if was_running and after.state == staged_changes.STUCK else exits.Exit.OK

@@ -1,0 +1,344 @@
+"""Runs the program of `kv exec --restart`, and carries out what `settings_fallback` decides about its values.
+
+Invariant: without a readiness check, a program that has exited on its own is never started again.
+"""
+
+import math
+import os
+import random
+import signal
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from tiercast import errors
+from tiercast.common import limits, wording
+from tiercast.settings import cache_file, deferred, live
+from tiercast_cli.console import session
+from tiercast_cli.keys import kv_programs, user_command
+from tiercast_cli.keys.settings import program_turns
+from tiercast_core.settings import settings_fallback, settings_turns
+
+STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
+READY_TIMEOUT_S = 60.0
+CHECK_S = 10.0  # the longest time for one readiness check
+CHECK_PAUSE_S = 0.5
+RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or it takes turns
+RECHECKS = 3  # this many failures in a row count against the values, as for the probe of a role
+_POLL_S = 0.1
+_NEXT_ATTEMPTS = {
+    settings_fallback.Verdict.TRY_AGAIN: "trying the same settings once more",
+    settings_fallback.Verdict.TRY_OTHERS: "trying other settings",
+}
+
+_Converted = live.Converted[dict[str, str]]
+
+
+class Options(NamedTuple):
+    ready: Sequence[str] = ()
+    ready_timeout_s: float = READY_TIMEOUT_S
+    stops_main_only: bool = False
+    stop_timeout_s: float | None = None
+    """If it is given, it also limits the stop after a SIGTERM from outside."""
+    spread_s: float = 0.0
+    turns: str = ""
+    """The name of the replica set, if the replicas take turns."""
+
+
+class _Values(NamedTuple):
+    variables: Mapping[str, str]
+    """The program's whole environment, so that the change of an overridden key causes no restart."""
+    converted: _Converted
+    digest: str
+
+    @property
+    def keys(self) -> dict[str, str | None]:
+        return self.converted.snapshot.keys
+
+
+def build_environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return a program's environment, in which an inherited variable wins."""
+    return {**{name: os.fsdecode(text.encode()) for name, text in variables.items()}, **console.environment}
+
+
+def warn_of_overrides(console: session.Session, variables: Mapping[str, str]) -> None:
+    if ignored := [name for name, text in variables.items() if console.environment.get(name, text) != text]:
+        console.message(f"warning: these inherited variables override their keys: {wording.listing(ignored)}")
+
+
+class Runner:
+    """The runs of one program, with settings that have begun."""
+
+    def __init__(
+        self,
+        console: session.Session,
+        words: Sequence[str],
+        settings: deferred.DeferredSettings[dict[str, str]],
+        options: Options,
+        turns: program_turns.Turns[_Values] | None = None,
+    ) -> None:
+        self._console, self._words, self._settings, self._options = console, words, settings, options
+        # Without a readiness check, an empty cache takes the first values immediately.
+        saved = settings.saved or (None if options.ready else settings.latest)
+        is_proven = settings.saved is not None and not settings.is_saved_provisional
+        self._fallback = settings_fallback.Fallback(
+            saved and self._to_values(saved), options.ready_timeout_s, is_saved_stable=is_proven
+        )
+        if (previous := settings.load_previous()) is not None:
+            until = previous[1] - console.clock.wall() + time.monotonic()
+            self._fallback.previous = settings_fallback.Previous(self._to_values(previous[0]), until)
+        self._turns = turns
+        if turns is not None:
+            turns.attach(self._fallback, settings.reporter)
+        settings.ready_timeout_s = options.ready_timeout_s if options.ready else 0.0
+        self.has_failed = False
+        """Whether the last report tells of a failure or a rejection."""
+        self._reported: object = None
+        self._starts = 0
+        self._started_at = self._check_at = math.inf
+        """`_check_at` is the time of the next readiness check, and infinite once none is needed."""
+        self._check_failure = ""
+        self._relapses: list[float] = []
+        """The times of the checks that have failed in a row since the program was ready."""
+        self._misses = 0
+        """Like the number of `_relapses`, but after the probation, when failures only show that a replica is down."""
+
+    def run(self) -> int:
+        """Run the program until it exits for good, and return its exit code."""
+        with kv_programs.ignoring_relayed_signals():
+            while (code := self._run_once()) is None:
+                pass
+        return code
+
+    def _run_once(self) -> int | None:
+        """Return None if the program must be started again."""
+        self._take_latest()
+        values = self._fallback.start(time.monotonic())
+        self._report()
+        starting = user_command.start(self._words, values.variables, is_tied=True)
+        with kv_programs.start_forwarding_signals(starting, terminal=self._console.terminal) as (command, received):
+            command.stops_main_only = self._options.stops_main_only
+            if self._options.stop_timeout_s is not None:
+                command.stop_timeout_s = self._options.stop_timeout_s
+            self._starts, self._started_at, self._check_failure = self._starts + 1, time.monotonic(), ""
+            self._check_at, self._relapses, self._misses = self._started_at + STARTUP_S, [], 0
+            if (step := self._supervise(command, received)) is None:
+                return self._on_exit(command, received)
+            if step is settings_fallback.Step.ABANDON:
+                self._abandon()
+            else:
+                self._announce_restart(values)
+                self._fallback.on_stop(time.monotonic())
+            self._report()
+            code = _stop(command)
+            return code if _must_end(received) else None
+
+    def _supervise(self, command: user_command.UserCommand, received: list[int]) -> settings_fallback.Step | None:
+        """Wait until a step is due, or return None when the program has exited."""
+        has_warned = False
+        while True:
+            time.sleep(_POLL_S)
+            command.reap()
+            if time.monotonic() >= self._check_at and not _must_end(received):
+                self._check_readiness(command)
+            has_exited = command.process.poll() is not None
+            self._observe_outage(is_serving=not (has_exited or _must_end(received) or self._relapses))
+            if has_exited:
+                return None
+            if _must_end(received):
+                if signal.SIGTERM in received and self._options.stop_timeout_s is not None:
+                    command.begin_stop_timeout()
+                    command.kill_if_overdue()
+                continue
+            if len(self._relapses) >= RECHECKS:
+                return settings_fallback.Step.ABANDON
+            if self._relapses:  # the values must not be saved before the next checks have decided
+                continue
+            self._take_latest()
+            step = self._await_turn(self._fallback.advance(now := time.monotonic()))
+            self._report()
+            if step is not None:
+                return step
+            is_late = not self._fallback.is_ready and now >= self._started_at + self._fallback.ready_timeout_s
+            if is_late and not has_warned:
+                self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
+                has_warned = True
+
+    def _observe_outage(self, *, is_serving: bool) -> None:
+        """Tell the other replicas at once that they cannot rely on this one."""
+        if self._turns is not None and not is_serving:
+            self._turns.observe(is_serving=False)
+
+    def _await_turn(self, step: settings_fallback.Step | None) -> settings_fallback.Step | None:
+        """Return the step, unless it is a restart that must wait for its turn."""
+        if self._turns is None:
+            return step
+        is_due = step is settings_fallback.Step.RESTART
+        may_restart = self._turns.observe(is_serving=not self._misses, is_due=is_due, is_down=self._misses >= RECHECKS)
+        return None if is_due and not may_restart else step
+
+    def _check_readiness(self, command: user_command.UserCommand) -> None:
+        assert self._fallback.running is not None
+        is_proven = self._fallback.is_ready and not self._fallback.is_on_probation
+        if is_proven and self._turns is None:
+            self._check_at = math.inf
+            return
+        began_at = time.monotonic()
+        if self._options.ready:
+            self._check_failure = _run_check(self._options.ready, self._fallback.running.variables, command)
+        self._misses = self._misses + 1 if is_proven and self._check_failure else 0
+        if is_proven:
+            self._check_at = time.monotonic() + RECHECK_S
+        elif self._check_failure or command.process.poll() is not None:
+            self._relapses += [began_at] if self._fallback.is_ready else []
+            self._check_at = time.monotonic() + (RECHECK_S if self._relapses else CHECK_PAUSE_S)
+        else:
+            self._check_at = time.monotonic() + RECHECK_S if self._options.ready else math.inf
+            self._relapses, self._fallback.ready_timeout_s = [], self._options.ready_timeout_s
+            self._fallback.on_ready(time.monotonic())
+
+    def _on_exit(self, command: user_command.UserCommand, received: list[int]) -> int | None:
+        code, now, fallback = kv_programs.exit_code(command.process.returncode), time.monotonic(), self._fallback
+        if _is_requested_exit(command, received, code):
+            return kv_programs.exit_code(command.wait())
+        self._take_latest()
+        if not (code or self._options.ready):
+            fallback.on_finished(now)
+            self._report()
+            return kv_programs.exit_code(command.wait())
+        failed, earlier, run_s = fallback.running, fallback.failure, now - self._started_at
+        assert failed is not None
+        reason = f"the program exited with code {code} after {run_s:.1f} s"
+        verdict = fallback.on_failure(reason, now, is_clean=not code)
+        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready else None
+        is_soon_after_restart = self._starts > 1 and run_s < limits.PROBATION_S
+        is_suspect = verdict is not settings_fallback.Verdict.UNRELATED or is_soon_after_restart
+        has_rejected = is_suspect and not next_attempt
+        self.has_failed = has_rejected or bool(code and not next_attempt)
+        if has_rejected:
+            if earlier is not None and fallback.newest is not None and fallback.newest.variables != failed.variables:
+                failed, reason = fallback.newest, f"{earlier.reason}, and fails with older settings too"
+            self._settings.reject(failed.converted, reason, is_last=True)
+        else:
+            self._report()
+            if self.has_failed:
+                self._settings.note_failure(reason, is_last=True)
+        command.stopping |= bool(next_attempt)  # a daemon of the failed run could hold the port
+        command.wait()
+        if next_attempt and not _must_end(received):
+            self._console.message(f"warning: {self._describe_failure(failed, reason)}; {next_attempt}")
+            return None
+        if has_rejected:  # the problem of a role quotes the last line of its log
+            self._console.message(self._describe_failure(failed, reason))
+        return code
+
+    def _abandon(self) -> None:
+        assert self._fallback.running is not None
+        relapse = f"the program was no longer ready, because the check {self._check_failure}"
+        reason = relapse if self._relapses else self._describe_timeout()
+        message, failed_at = (
+            self._describe_failure(self._fallback.running, reason),
+            min([*self._relapses, time.monotonic()]),
+        )
+        if next_attempt := _NEXT_ATTEMPTS.get(self._fallback.on_failure(reason, failed_at)):
+            self._console.message(f"warning: {message}; {next_attempt}")
+        elif self._relapses:
+            self._console.message(f"warning: {message}; starting it again")
+        else:  # the program may merely be slow
+            self._fallback.ready_timeout_s *= 2
+            self._console.message(f"warning: {message}; trying the latest settings with twice the --ready-timeout")
+
+    def _announce_restart(self, running: _Values) -> None:
+        assert self._fallback.newest is not None
+        names = sorted({name for name, _ in self._fallback.newest.variables.items() ^ running.variables.items()})
+        cause = "to try the rejected values of" if self._fallback.rejection else "for a change of"
+        self._console.message(f"restarting {self._words[0]} {cause} {wording.listing(names)}")
+
+    def _describe_timeout(self) -> str:
+        detail = self._check_failure and f", because the check {self._check_failure}"
+        return f"the program was not ready after {self._fallback.ready_timeout_s:g} s{detail}"
+
+    def _describe_failure(self, values: _Values, reason: str) -> str:
+        place = f"revision {values.converted.snapshot.revision} of the settings in {self._settings.prefix}"
+        return wording.escape_line_breaks(f"with {place}, {reason}")
+
+    def _to_values(self, converted: _Converted) -> _Values:
+        digest = settings_turns.compute_digest(converted.snapshot.keys, converted.snapshot.secrets.state)
+        return _Values(build_environment(self._console, converted.settings), converted, digest)
+
+    def _take_latest(self) -> None:
+        latest, known = self._settings.latest, self._fallback.newest
+        if known is None or known.converted is not latest:
+            if known is None or known.converted.settings != latest.settings:
+                warn_of_overrides(self._console, latest.settings)
+            delay_s = random.uniform(0.0, self._options.spread_s)  # noqa: S311 no secret depends on it
+            self._fallback.on_values(self._to_values(latest), time.monotonic(), delay_s)
+
+    def _report(self) -> None:
+        """Pass on what the state machine has decided since the last call."""
+        fallback, settings = self._fallback, self._settings
+        is_delayed = bool(self._options.spread_s) and fallback.restart_at < math.inf and fallback.failure is None
+        postponed, rejection = "--spread delays the restart" if is_delayed else "", fallback.rejection
+        self._observe_outage(is_serving=fallback.is_ready)
+        if self._turns is not None:
+            postponed, rejection = self._turns.postponed, rejection or self._turns.rejection
+        state = (
+            fallback.saved,
+            fallback.is_saved_stable,
+            fallback.in_use,
+            fallback.newest,
+            rejection,
+            fallback.suspicion,
+            postponed,
+        )
+        if state == self._reported:
+            return
+        self._reported = state
+        if fallback.saved is not None:
+            before, offset_s = fallback.previous, self._console.clock.wall() - time.monotonic()
+            previous = before and cache_file.Previous(
+                before.values.keys, before.until + offset_s, before.values.converted.snapshot.revision
+            )
+            settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable, previous=previous)
+        settings.postpone(postponed)
+        settings.confirm(fallback.in_use and fallback.in_use.converted)
+        if rejection and fallback.newest is not None:
+            settings.reject(fallback.newest.converted, rejection)
+        else:
+            settings.withdraw_rejection()
+        settings.note_failure(fallback.suspicion)
+
+
+def _must_end(received: list[int]) -> bool:
+    return bool(set(received) - {signal.SIGHUP})
+
+
+def _is_requested_exit(command: user_command.UserCommand, received: list[int], code: int) -> bool:
+    """SIGHUP, SIGQUIT and SIGWINCH stop some programs, whereas others keep running and may fail later."""
+    ambiguous = {*received, *command.relayed} & {signal.SIGHUP, signal.SIGQUIT, signal.SIGWINCH}
+    return _must_end(received) or any(code in {0, kv_programs.SIGNALLED + number} for number in ambiguous)
+
+
+def _run_check(words: Sequence[str], environment: Mapping[str, str], command: user_command.UserCommand) -> str:
+    """Run the readiness check once, and return how it has failed, or an empty string."""
+    deadline = time.monotonic() + CHECK_S
+    try:
+        with user_command.start_check(words, environment) as check:
+            while (status := check.poll()) is None:
+                if time.monotonic() >= deadline or command.process.poll() is not None:
+                    return f"did not finish within {CHECK_S:g} s"
+                time.sleep(user_command.POLL_S)
+    except errors.UsageError:
+        return "could not be run"
+    return f"exited with code {kv_programs.exit_code(status)}" if status else ""
+
+
+def _stop(command: user_command.UserCommand) -> int:
+    command.begin_stop_timeout()
+    command.send_signal(signal.SIGTERM)
+    try:
+        command.wait(command.stop_timeout_s)
+    except subprocess.TimeoutExpired:
+        command.kill_and_wait()
+    return kv_programs.exit_code(command.process.wait())

@@ -1,0 +1,1 @@
+"""The commands that act on this machine instead of sending a request to the API."""

@@ -1,0 +1,1 @@
+"""The commands that install, join, run and inspect this machine's server agent."""

@@ -1,0 +1,77 @@
+"""The `tiercast server export-keys` and `import-keys` commands, registered as entry points.
+
+The passphrase comes from a prompt, a file or standard input, never from the command line.
+"""
+
+import os
+import pathlib
+import sys
+
+import click
+
+from tiercast.common import settings
+from tiercast_cli.console import command_group, passphrase_option, yes_option
+from tiercast_core.host import secret_input
+
+
+def _read_passphrase_variants(file: str | None, *, new: bool) -> tuple[str, ...]:
+    """Read the passphrase. For an existing backup, add the variants that release 0.1.0 may have used."""
+    variants = passphrase_option.read(file, sys.stdin.buffer, new=new)
+    if new:
+        return variants
+    from tiercast_core.trust import passphrases  # noqa: PLC0415 heavy, and only this needs it
+
+    return tuple(dict.fromkeys((*variants, *passphrases.legacy_variants(variants[0]))))
+
+
+@click.command(name="export-keys")
+@click.option(
+    "-o",
+    "--output",
+    required=True,
+    type=click.Path(path_type=pathlib.Path, dir_okay=False),
+    help="Write the encrypted backup to this file, which must not exist yet.",
+)
+@passphrase_option.OPTION
+@command_group.dir_option
+def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
+    """Back up the system's keys and this server's identity to an encrypted file.
+
+    The file is encrypted with a passphrase. The coordinator can keep running during the export.
+    """
+    from tiercast.common import clock  # noqa: PLC0415 heavy, and only these commands need it
+    from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415
+
+    (passphrase,) = _read_passphrase_variants(passphrase_file, new=True)
+    if odd := secret_input.whitespace_warning(passphrase):
+        click.echo(f"check the passphrase: {odd}", err=True)
+    backup = key_backup.export(settings.find_layout(os.environ, directory), output, passphrase, clock.SystemClock())
+    click.echo(f"exported  {output}  cluster {backup.cluster}  server {backup.server_id}  {len(backup.files)} files")
+    click.echo("keep the backup file and the passphrase in separate places, and not on this machine", err=True)
+    click.echo("to learn how to restore the backup, run: tiercast server import-keys --help", err=True)
+
+
+@click.command(name="import-keys")
+@click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
+@passphrase_option.OPTION
+@command_group.dir_option
+@yes_option.accepted
+def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
+    """Restore a backup made by `export-keys` into an empty directory.
+
+    Run this command on a machine that has the address of the lost server. Then fetch the configuration from the
+    running servers with `tiercast store recover --ask ADDRESS`. If you have a snapshot, add --snapshot to restore
+    the history and tokens too.
+
+    Keep the old machine switched off, because two servers must not share one identity.
+    """
+    from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415 as above
+
+    layout = settings.find_layout(os.environ, directory)
+    backup = key_backup.restore_trying_passphrases(
+        layout, file.read_bytes(), _read_passphrase_variants(passphrase_file, new=False)
+    )
+    click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
+    click.echo("next:", err=True)
+    click.echo(f"  tiercast store recover --dir {layout.quoted_root} --ask ADDRESS   (any running server)", err=True)
+    click.echo(f"  tiercast server run --dir {layout.quoted_root}", err=True)

@@ -1,0 +1,96 @@
+"""Waits until the running programs that read secrets as settings have taken new versions of them.
+
+Invariant: the wait succeeds only if the coordinator knows all programs, and none that has reported one of the secrets
+is known to lack its new version.
+"""
+
+import os
+import urllib.parse
+from collections.abc import Iterable, Mapping
+
+from tiercast.api import readers, secrets
+from tiercast.common import wording
+from tiercast.connection import api_client
+from tiercast_cli.console import exits, polling, session
+
+PAUSE_S = 1.0  # a program checks its secrets only every 20 s
+NAMED = 10  # programs in one line
+
+
+def describe_use(use: secrets.ProgramUse) -> str:
+    processes = f" ({use.processes} processes)" if use.processes > use.host_count else ""
+    return wording.escape_line_breaks(f"{use.program} on {wording.listing(use.hosts, total=use.host_count)}{processes}")
+
+
+def await_programs(
+    console: session.Session, versions: Mapping[str, int], before: secrets.Programs | None, deadline: float
+) -> int:
+    """Wait for these versions of secrets until a monotonic time, print the result, and return the exit code. `before`
+    has the programs at the time of the change.
+    """
+    poller, uses = polling.Poller(console, console.client(), is_quiet=True), before.uses if before else ()
+    reporting: set[str] = set()
+    while True:
+        reporting |= {use.program for use in uses if use.version}
+        found, awaited = _list_programs(poller, versions), "a response from the coordinator"
+        if found is not None:
+            uses = found.uses
+            if failed := [one for one in found.unconfirmed if one.state != readers.WAITING]:
+                console.message(f"error: the new value is stored, but has failed in {_list(map(_describe, failed))}")
+                console.message("  hint: `tiercast kv readers` shows the reason; keep the old password valid")
+                return exits.Exit.FAILED
+            if not (awaited := _describe_awaited(found, versions, reporting)):
+                _print_success(console, uses, reporting)
+                return exits.Exit.OK
+        if (left_s := deadline - console.clock.monotonic()) <= 0:
+            console.message(f"error: the new value is stored, but the command has timed out waiting for {awaited}")
+            return exits.Exit.TIMED_OUT
+        poller.report(f"waiting for {awaited}")
+        console.sleep(min(PAUSE_S, left_s))
+
+
+def _list_programs(poller: polling.Poller, versions: Mapping[str, int]) -> secrets.Programs | None:
+    """Return None during an outage. A list is sorted by name, so other names displace none of a secret's own uses."""
+
+    def ask(prefix: str) -> secrets.Programs | None:
+        answer = poller.get(f"{api_client.ADMIN}/secrets/status?{urllib.parse.urlencode({'prefix': prefix})}")
+        return answer.as_(secrets.Status).programs if answer else None
+
+    answers = [first := ask(os.path.commonprefix(list(versions)))]  # noqa: RUF071 these are no paths
+    if first and first.omitted:
+        answers = list(map(ask, versions))
+    if len(lists := [one for one in answers if one]) < len(answers):
+        return None
+    return secrets.Programs(
+        uses=tuple(use for one in lists for use in one.uses if use.name in versions),
+        collecting_s=max(one.collecting_s for one in lists),
+        unconfirmed=tuple(process for one in lists for process in one.unconfirmed if process.name in versions),
+    )
+
+
+def _describe_awaited(found: secrets.Programs, versions: Mapping[str, int], reporting: set[str]) -> str:
+    """A program that has reported a version, and now reports none, is restarting."""
+    behind = (one for one in found.uses if one.state != "current" or one.version < versions[one.name])
+    names = _list(describe_use(one) for one in behind if one.program in reporting or one.version)
+    collecting = "the reports that follow a restart or failover of the coordinator" if found.collecting_s else ""
+    return names or _list(map(_describe, found.unconfirmed)) or collecting
+
+
+def _print_success(console: session.Session, uses: Iterable[secrets.ProgramUse], reporting: set[str]) -> None:
+    current, unknown = [one for one in uses if one.version], [one for one in uses if not one.version]
+    if current:
+        console.message(f"confirmed by {_list(map(describe_use, current))}")
+    else:
+        console.message("warning: no program has confirmed the new value")
+    if unknown:
+        console.message(f"warning: not awaited, because they report no versions: {_list(map(describe_use, unknown))}")
+    if gone := reporting - {one.program for one in current}:
+        console.message(f"warning: not awaited, because they no longer report the secret: {_list(sorted(gone))}")
+
+
+def _describe(process: secrets.Unconfirmed) -> str:
+    return f"{process.program} on {process.host}"
+
+
+def _list(names: Iterable[str]) -> str:
+    return wording.escape_line_breaks(wording.listing(dict.fromkeys(names), NAMED, separator="; "))

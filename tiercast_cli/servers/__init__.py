@@ -1,0 +1,1 @@
+"""The commands that add and remove servers: join tokens, enrolment, installation files and bundles."""

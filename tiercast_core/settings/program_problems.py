@@ -1,0 +1,48 @@
+"""Passes a problem from a program, such as `kv render --watch`, to the worker process that supervises it.
+
+Each reporter keeps one small file below the role's state directory for as long as its problem lasts. The program can
+write that directory, so the worker process follows no link there and reads only a limited amount.
+"""
+
+import contextlib
+import hashlib
+import itertools
+import os
+import pathlib
+
+from tiercast.common import limits
+from tiercast_core.host import safe_files
+
+STATE_VARIABLE = "TIERCAST_STATE"
+_FOLDER = "files/.problems"
+
+
+def report(state: pathlib.Path, reporter: str, problem: str) -> None:
+    """Record a problem or, if it is empty, that the reporter has none. Raises `OSError` on failure."""
+    path = state / _FOLDER / hashlib.sha256(os.fsencode(reporter)).hexdigest()[:16]
+    if not problem:
+        safe_files.remove(path, state)
+        return
+    with safe_files.open_folder(path.parent, state, create=True) as folder:
+        folder.replace(path.name, problem.encode(errors="replace"), durable=False)
+
+
+def read(state: pathlib.Path) -> str:
+    """Return the first line of one of the current problems, or an empty string."""
+    return next(iter(read_several(state, 1)), "")
+
+
+def read_several(state: pathlib.Path, limit: int) -> list[str]:
+    """Return the first line of each current problem, up to a number of them."""
+    lines = []
+    with contextlib.suppress(OSError), safe_files.open_folder(state / _FOLDER, state) as folder:
+        for name in itertools.islice(filter(str.isalnum, folder.names()), limit):  # the others are still being written
+            with folder.open_file(name) as file:
+                lines.append(file.read(limits.DETAIL_CHARACTERS).decode(errors="ignore").partition("\n")[0])
+    return lines
+
+
+def clear(state: pathlib.Path) -> None:
+    """Forget the problems of a program that is no longer running."""
+    with contextlib.suppress(OSError):
+        safe_files.remove_tree(state / _FOLDER, state)

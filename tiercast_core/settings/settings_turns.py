@@ -1,0 +1,118 @@
+"""Asks for a turn before a replica restarts for new settings, and keeps the turn until the replica is ready again.
+
+The `process` role and `kv exec --turns` share this state machine, and `propagation.keys.turns` answers it. The module
+is pure, and all times are seconds of a monotonic clock.
+
+Invariants:
+
+- A program that works stops only with a grant for the very values that it will try.
+- From the moment of a grant, every report says that the replica holds the turn.
+"""
+
+import hashlib
+import math
+from collections.abc import Mapping
+from typing import Generic, Protocol, TypeVar
+
+import msgspec
+
+from tiercast.api import readers
+from tiercast_core.settings import settings_fallback
+
+_STARTS = 3  # a turn may need two attempts and the return to the last good values
+_ASKING = readers.TurnDecision(reason="it is asking for its turn")
+
+
+class Values(settings_fallback.Values, Protocol):
+    @property
+    def digest(self) -> str:
+        """The result of `compute_digest`."""
+
+
+V = TypeVar("V", bound=Values)
+
+
+def compute_digest(keys: Mapping[str, str | None], secrets_state: str = "") -> str:
+    """Return a name for a state of the folder, which is the same for all replicas and reveals no secret."""
+    return hashlib.sha256(msgspec.msgpack.encode((sorted(keys.items()), secrets_state))).hexdigest()[:32]
+
+
+class TurnTaker(Generic[V]):
+    """The turns of one replica. Its owner calls `observe` after each change of the `Fallback` or of the readiness,
+    and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Fallback`.
+    """
+
+    def __init__(self, fallback: settings_fallback.Fallback[V], name: str = "") -> None:
+        self._fallback = fallback
+        self._observed = readers.Turn(name=name)
+        self.decision: readers.TurnDecision | None = None
+        """The last response to the current request, or None if the replica does not ask."""
+        self._ready_at = self._requested_at = math.inf
+        self._holds_until = -math.inf
+        self._has_stopped = False
+
+    @property
+    def postponed(self) -> str:
+        """Why the replica waits, or an empty string."""
+        return "" if self.decision is None or self.decision.is_granted else self.decision.reason
+
+    @property
+    def rejection(self) -> str:
+        """Why the replica will not try the newest values, or an empty string."""
+        return self.decision.reason if self.decision is not None and self.decision.is_rejected else ""
+
+    def observe(self, now: float, *, is_serving: bool) -> None:
+        """Note the state of the `Fallback`. `is_serving` is false after a failed check, and during a stop."""
+        fallback, is_ready = self._fallback, is_serving and self._fallback.is_ready
+        running, wanted = (values.digest if values else "" for values in (fallback.running, fallback.newest))
+        if wanted != self._observed.wanted:
+            self.withdraw()
+        self._ready_at = min(self._ready_at, now) if is_ready else math.inf
+        self._has_stopped = self._has_stopped or not fallback.is_ready
+        if is_ready and self._has_stopped:
+            self._holds_until = -math.inf
+        self._observed = readers.Turn(
+            name=self._observed.name,
+            running=running,
+            wanted=wanted,
+            is_trying=running == wanted and fallback.can_fall_back,
+            is_suspect=fallback.is_undecided,
+            has_rejected=bool(fallback.rejection),
+        )
+
+    def ask(self, now: float, *, is_down: bool) -> readers.TurnDecision:
+        """Ask for a turn, or take the one that has been granted. After a grant, the owner must restart the program.
+        A program that does not work needs no turn.
+        """
+        if is_down or not self._fallback.is_ready:
+            self.withdraw()
+            return readers.TurnDecision(is_granted=True)
+        if (decision := self.decision) is None:
+            self.decision, self._requested_at = _ASKING, now
+        elif decision.is_granted:
+            self._holds_until = now + max(readers.TURN_S, _STARTS * self._fallback.ready_timeout_s)
+            self.decision, self._has_stopped = None, False
+        return decision or _ASKING
+
+    def withdraw(self) -> None:
+        """Stop asking, and give back a turn that has not been used."""
+        self.decision = None
+
+    def describe(self, now: float) -> readers.Turn:
+        """Return the state for a report."""
+        ready_s = max(0.0, now - self._ready_at) if self._ready_at < math.inf else None
+        turn = msgspec.structs.replace(self._observed, ready_s=ready_s)
+        if self.decision is not None and not self.decision.is_granted:
+            return msgspec.structs.replace(turn, phase="asking", asking_s=max(0.0, now - self._requested_at))
+        is_holding = self.decision is not None or now < self._holds_until
+        return msgspec.structs.replace(turn, phase="holding" if is_holding else "idle")
+
+    def summarize(self, now: float) -> object:
+        """Return a value whose change calls for a report."""
+        turn = self.describe(now)
+        return self._observed, turn.phase, turn.ready_s is None
+
+    def on_decision(self, reported: readers.Turn, decision: readers.TurnDecision) -> None:
+        """Record the response to a report. The next report must not be prepared before this call."""
+        if self.decision is not None and (reported.phase, reported.wanted) == ("asking", self._observed.wanted):
+            self.decision = decision
