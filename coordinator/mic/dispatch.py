@@ -65,7 +65,7 @@ def decode(body: bytes, kind: type[_Request]) -> _Request:
     """Decode the JSON of a request. Raises `UsageError` if it is invalid."""
     try:
         request = msgspec.json.decode(body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
     has_few_parts = len(body) > SEARCHED_BYTES and body.count(b",", 0, SEARCHED_BYTES) < _MANY_PARTS
     is_suspect = has_few_parts or _LONG_NUMBER in body.translate(_DIGITS_TO_ZERO)

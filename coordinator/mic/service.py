@@ -391,7 +391,7 @@ class Mic:
             return await self._handle_self_authenticated(own_proof, data)
         try:
             call = msgspec.msgpack.decode(data, type=base.Call)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.ProtocolError(f"the request cannot be read: {redaction.reason(error)}") from error
 
         async def act(ctx: context.RequestContext, caller: context.Caller) -> msgspec.Struct:

@@ -162,7 +162,7 @@ async def record_acks(
     statement, author = _verify_receipt(ctx, request.receipt)
     try:
         receipt = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.RefusedError("the content of the receipt cannot be read") from error
     members = _enrolled_site_servers(ctx, author.site)
     roles = ctx.state.expanded.by_server.get(author.name, ())

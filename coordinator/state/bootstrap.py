@@ -132,7 +132,7 @@ def decode(data: bytes) -> Seed:
     format_number.check_supported(FILE, format_number.read_version(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_SeedFile)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError(
             f"the initial configuration from `server init` cannot be read: {redaction.reason(error)}"
         ) from error

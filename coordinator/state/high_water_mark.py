@@ -70,7 +70,7 @@ class HighWater:
         format_number.check_supported(NAME, format_number.read_version(data, msgspec.json))
         try:
             return msgspec.json.decode(data, type=Mark)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError:
             _LOG.error("the high-water mark file is damaged", size=len(data))
             self.damaged = True
             return None

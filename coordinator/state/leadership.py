@@ -81,7 +81,7 @@ async def server_display_name(store: port.Store, server: names.ServerId) -> str:
         return server
     try:
         return objects.decode_admission(signing.decode_envelope(item.value).payload).name
-    except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
+    except (errors.SignatureError, msgspec.DecodeError):
         return server  # the coordinator that becomes the leader reports the damage
 
 

@@ -242,7 +242,7 @@ def _rejection_error(place: join_client.ServerAddress, answer: join_messages.Ans
     """
     try:
         problem = msgspec.json.decode(answer.data, type=join_messages.Problem)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         problem = join_messages.Problem()
     if answer.code in errors.RECOVERABLE:
         error_type = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
@@ -261,7 +261,7 @@ def _verify_grant(
     """
     try:
         sealed = msgspec.json.decode(data, type=join_messages.AuthenticatedGrant)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError(
             f"cannot read the response to the join request: {redaction.reason(error)}"
         ) from error

@@ -88,7 +88,7 @@ def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Leav
         return None
     try:
         return msgspec.json.decode(data, type=join_messages.LeaveResponse)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         hint = f"the server has left the system; delete {layout.root} manually"
         raise errors.DamagedError(f"{LEFT_FILE} cannot be read: {redaction.reason(error)}", hint=hint) from error
 
@@ -211,7 +211,7 @@ def _send_leave(layout: settings.ServerDirectoryLayout, *, rehearse: bool) -> jo
         raise _rejection_error(code, answer, identity)
     try:
         return msgspec.json.decode(answer, type=join_messages.LeaveResponse)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError(
             f"cannot read the coordinator's response to the leave request: {redaction.reason(error)}"
         ) from error
@@ -231,7 +231,7 @@ def _rejection_error(code: str, answer: bytes, identity: authority.Identity) -> 
         )
     try:
         problem = msgspec.json.decode(answer, type=join_messages.Problem)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         problem = join_messages.Problem(detail=f"the coordinator rejected the request ({code})")
     kind = errors.RefusedError if code == errors.RefusedError.code else errors.NotAllowedError
     return kind(problem.detail, hint=problem.hint)

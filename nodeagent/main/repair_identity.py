@@ -69,7 +69,7 @@ def _admission(raw: bytes | None, keyring: signing.Keyring) -> mirror.SignedAdmi
 def _restore_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None) -> None:
     try:
         JOINED.decode(root.read(authority.JOINED_FILE) or b"")
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         places = [] if own is None else [(one.address, one.port) for one in own.content.parents]
         _write(root, authority.JOINED_FILE, msgspec.json.encode(places), redaction.reason(error))
 

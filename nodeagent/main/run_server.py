@@ -108,7 +108,7 @@ def save_parent_addresses(layout: settings.ServerDirectoryLayout, places: tuple[
     root = disk.DirectoryDisk(layout.root)
     try:
         before = repair_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
-    except (msgspec.DecodeError, UnicodeDecodeError):  # the start writes it again
+    except msgspec.DecodeError:  # the start writes it again
         before = ()
     wanted = dict.fromkeys((*((one.address, one.port) for one in addresses), *before))
     root.write(authority.JOINED_FILE, msgspec.json.encode(tuple(wanted)))

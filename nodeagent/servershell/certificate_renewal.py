@@ -236,7 +236,7 @@ class Renewer:
             raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")
         try:
             return msgspec.json.decode(data, type=certificate_renewal.RenewalResponse)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.ProtocolError(
                 "cannot read the coordinator's response to the certificate renewal request"
             ) from error

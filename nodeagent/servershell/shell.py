@@ -541,7 +541,7 @@ class ServerShell:
         """Handle `tiercast server promote`."""
         try:
             request = msgspec.json.decode(data, type=promotion.Request)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.UsageError("the request cannot be read") from error
         response = promotion.respond(self._failover.votes, request, active_state.now_s())
         self._failover.notify()

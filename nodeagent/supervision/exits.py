@@ -45,7 +45,7 @@ def history_path(log: str) -> pathlib.Path:
 
 def read(log: str) -> program_messages.History:
     """Return the stored history, or an empty history if the file cannot be read."""
-    with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
+    with contextlib.suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(history_path(log).read_bytes(), type=program_messages.History)
     return program_messages.History()
 

@@ -264,7 +264,7 @@ def _read(path: pathlib.Path, state: pathlib.Path, kind: type[_Record]) -> _Reco
     """Read a record from a folder that belongs to the program's user, who may have put anything at `path`."""
     try:
         return msgspec.json.decode(safe_files.read(path, state, _FILE_BYTES), type=kind)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except (OSError, msgspec.DecodeError, RecursionError):
         return None
 
 

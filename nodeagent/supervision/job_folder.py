@@ -72,14 +72,14 @@ class Folder:
         """Return the job's stored history, or an empty `Record` if the file is missing or damaged."""
         try:
             return msgspec.json.decode(self._read(_RECORD), type=Record)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError:
             return Record()
 
     def requests(self) -> list[Request]:
         """Return the queued requests to run the job, oldest first."""
         requests = []
         for path in (self._path / _REQUESTS).glob("*.json"):
-            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+            with contextlib.suppress(msgspec.DecodeError):
                 requests.append(msgspec.json.decode(self._read(_REQUESTS + path.name), type=Request))
         return sorted(requests, key=lambda request: (request.accepted, request.id))
 

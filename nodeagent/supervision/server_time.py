@@ -81,7 +81,7 @@ class ServerClock:
     def _current(self) -> Record:
         if self.monotonic() >= self._read_at + READ_S:
             self._read_at = self.monotonic()
-            with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
+            with contextlib.suppress(OSError, msgspec.DecodeError):
                 self._record = msgspec.json.decode((self._directory / FILE).read_bytes(), type=Record)
         return self._record
 

@@ -149,7 +149,7 @@ class Parser(Generic[_Kind]):
             return None
         try:
             frame = self._decode(buffer[HEADER_BYTES:end])
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except (msgspec.DecodeError, RecursionError):
             raise errors.ProtocolError(
                 f"the frame of {size_bytes} bytes is malformed",
                 hint="send a MessagePack array that starts with a known frame type and has that type's fields",

@@ -97,7 +97,7 @@ class Answer(msgspec.Struct, frozen=True):
         """
         try:
             return msgspec.json.decode(self.body, type=shape)
-        except (msgspec.DecodeError, UnicodeDecodeError) as cause:
+        except msgspec.DecodeError as cause:
             raise errors.ProtocolError(
                 f"the system's response cannot be read: {redaction.reason(cause)}",
                 hint="if this `tiercast` command is an older version than the system runs, upgrade the command",
@@ -130,7 +130,7 @@ def answered(status: int, body: bytes, as_of: str = "") -> Answer:
         return Answer(status, body, as_of)
     try:
         problem = msgspec.json.decode(body, type=Problem)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         text = (
             f"the server responded with HTTP status {status} and no explanation; check that the "
             "address belongs to Tiercast's API"

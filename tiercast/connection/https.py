@@ -258,7 +258,7 @@ def _reject_error_page(response: http_messages.Response) -> None:
     if response.status >= 500:
         try:
             msgspec.json.decode(response.body, type=_ApiErrorFields)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError:
             raise connections.ProxyErrorPageError(
                 f"a proxy or another server sent an error page with HTTP status {response.status}"
             ) from None

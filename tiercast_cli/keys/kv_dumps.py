@@ -177,7 +177,7 @@ def _is_store_guard(key: _EtcdKey) -> bool:
         return False
     try:
         msgspec.json.decode(key.value or b"", type=_StoreGuard)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except (msgspec.MsgspecError, RecursionError):
         return False
     return True
 

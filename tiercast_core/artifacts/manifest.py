@@ -74,7 +74,7 @@ def decode(encoded: bytes) -> Manifest:
     """Decode and check a manifest. Raises `DamagedError` if it cannot be decoded, or the errors of `check`."""
     try:
         manifest: Manifest = msgspec.msgpack.decode(encoded, type=Manifest)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError("the artifact's list of files is damaged and cannot be decoded") from error
     check(manifest)
     return manifest

@@ -356,7 +356,7 @@ class Reader:
         length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
         try:
             return msgspec.msgpack.decode(self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise DamagedPackError("the transferred artifact is damaged and cannot be decoded") from error
 
 

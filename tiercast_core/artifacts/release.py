@@ -69,7 +69,7 @@ def read_index(path: pathlib.Path) -> tuple[bytes, Description]:
         with path.open("rb") as file:
             index = file.read(INDEX_BYTES)
         return index, msgspec.json.decode(index, type=Description)
-    except (FileNotFoundError, IsADirectoryError, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (FileNotFoundError, IsADirectoryError, msgspec.DecodeError) as error:
         raise errors.UsageError(
             f"this is not a release of Tiercast, because it has no valid {INDEX}", hint=NOT_A_RELEASE
         ) from error

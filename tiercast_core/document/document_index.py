@@ -164,7 +164,7 @@ def build(body: bytes, previous: Index | None = None) -> Index:
     """
     try:
         return _build(body, previous)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, _UnsortedError):
+    except (msgspec.DecodeError, RecursionError, _UnsortedError):
         return _build(model.canonical(model.decode(body)), None)  # an error then has its usual position
 
 

@@ -470,7 +470,7 @@ def decode(body: bytes) -> Document:
     """
     try:
         return _DECODER.decode(body)
-    except (RecursionError, UnicodeDecodeError) as error:
+    except RecursionError as error:
         raise msgspec.DecodeError(str(error)) from error
 
 
@@ -513,7 +513,7 @@ def _decode_by_parts(body: bytes, earlier: Document | None) -> tuple[Document, M
             else:
                 parts = _SECTION.decode(encodings[section])
                 sections[section] = _decode_section(parts, decoder, known.get(section, {}), entries[section])
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except (msgspec.DecodeError, RecursionError):
         return decode(body), {}  # to get an error with the position in the whole document
     document = Document(**sections)
     vars(document)["entries"] = entries

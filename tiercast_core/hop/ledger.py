@@ -430,7 +430,7 @@ class ConfigCache:
         if payload is not None:
             try:
                 return msgspec.msgpack.decode(payload, type=kind)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError:
                 format_number.check_supported(
                     f"ledger/{name}", format_number.FIRST + 1
                 )  # the checksum is valid, so this is not damage

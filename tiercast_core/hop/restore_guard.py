@@ -74,7 +74,7 @@ def check_first_start(root: effects.Disk, clock: effects.Clock) -> None:
         return
     try:
         owed = msgspec.json.decode(data, type=FirstStart)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError(f"{FILE} cannot be read", hint=_REPEAT) from error
     own = credentials.Credentials(authority.Identity.load(root), clock, owed.roots)
     witness = owed.denied_by or anyio.run(_Probe(own, clock, owed.coordinators, owed.superseding).find_witness)

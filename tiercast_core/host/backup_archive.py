@@ -75,7 +75,7 @@ class Reader:
         self._pending = bytearray()
         try:
             self.manifest = msgspec.msgpack.decode(b"".join(self.part()), type=Manifest)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.DamagedError("the archive is damaged: its manifest cannot be read") from error
 
     def part(self) -> Iterator[bytes]:

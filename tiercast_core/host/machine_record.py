@@ -71,7 +71,7 @@ def load(root: pathlib.Path) -> Record | None:
     """Return the record in the server's directory, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode((root / FILE).read_bytes(), type=Record)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+    except (OSError, msgspec.DecodeError):
         return None
 
 

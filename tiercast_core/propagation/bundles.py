@@ -82,7 +82,7 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
         if signing.decode_envelope(signed.bundle).cluster != keyring.cluster:
             raise errors.SignatureError("the bundle was created by another Tiercast system")
         return msgspec.msgpack.decode(keyring.verify_update(signed.trust).verify(signed.bundle, KIND), type=Bundle)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.SignatureError("the content of the bundle cannot be read") from error
 
 

@@ -203,7 +203,7 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
             raise UnknownKindError(f"unknown kind of signed object: {kind[:64]}")
         signed, decode = shape
         return signed(raw, decode(keyring.verify_envelope(envelope, kind)))
-    except (msgspec.DecodeError, UnicodeDecodeError) as problem:
+    except msgspec.DecodeError as problem:
         raise errors.SignatureError(
             f"the payload of the signed {kind} object cannot be read ({redaction.reason(problem)})"
         ) from None

@@ -120,7 +120,7 @@ class Operation(Generic[Request, Response]):
             return cast("_Value", data if kind is bytes else None)
         try:
             return msgspec.msgpack.decode(data, type=kind) if self.binary else msgspec.json.decode(data, type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise failure(f"a message of the operation {self.name} cannot be read") from error
 
 

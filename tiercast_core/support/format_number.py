@@ -14,7 +14,6 @@ from tiercast import errors
 
 FIRST: Final = 1
 """The first format version. Data without a version number is assumed to be in this format."""
-_UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError)
 
 
 class _Array(msgspec.Struct, array_like=True):
@@ -27,14 +26,14 @@ def read_version(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = 
     """
     try:
         result = codec.decode(data, type=_Array).first
-    except _UNREADABLE:
+    except msgspec.DecodeError:
         try:
             result = codec.decode(data, type=dict[str, msgspec.Raw]).get(field, b"")
-        except _UNREADABLE:
+        except msgspec.DecodeError:
             return FIRST
     try:
         number: int = codec.decode(result, type=int)
-    except _UNREADABLE:
+    except msgspec.DecodeError:
         return FIRST
     return number
 

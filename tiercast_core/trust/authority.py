@@ -121,7 +121,7 @@ class Authority(msgspec.Struct, frozen=True):
         format_number.check_supported(ROTATED_FILE, format_number.read_version(data))
         try:
             return msgspec.msgpack.decode(data, type=cls)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             hint = (
                 "restore identity/authority/ from a backup, or from `tiercast server export-keys` on "
                 "another coordinator"

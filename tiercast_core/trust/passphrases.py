@@ -85,7 +85,7 @@ def decrypt(file: bytes, passphrase: str) -> bytes:
         return aead.AESGCM(key).decrypt(header.nonce, parts.body, MAGIC + parts.header)
     except exceptions.InvalidTag as error:
         raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from error
-    except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
+    except (msgspec.DecodeError, ValueError) as error:
         raise errors.DamagedError(f"the encrypted key backup cannot be read: {redaction.reason(error)}") from error
 
 

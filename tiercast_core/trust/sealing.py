@@ -55,7 +55,7 @@ def decrypt(key_pem: bytes, box: bytes, to: str) -> bytes:
         ephemeral_key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), decoded.public)
         shared = certificates.private_key(key_pem).exchange(ec.ECDH(), ephemeral_key)
         return aead.AESGCM(_derive_key(shared, decoded.public, to)).decrypt(decoded.nonce, decoded.data, to.encode())
-    except (msgspec.DecodeError, ValueError, UnicodeDecodeError, exceptions.InvalidTag) as error:
+    except (msgspec.DecodeError, ValueError, exceptions.InvalidTag) as error:
         raise errors.DamagedError("the encrypted data was altered or is not meant for this server") from error
 
 

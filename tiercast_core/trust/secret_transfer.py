@@ -69,7 +69,7 @@ def verify_request(cluster: names.ClusterId, data: bytes) -> tuple[SecretQuery, 
         request = msgspec.msgpack.decode(data, type=Request)
         signer = certificates.public_key(request.wanted.public_pem)
         signer.verify(request.signature, _bytes_to_sign(cluster, request.wanted), ec.ECDSA(hashes.SHA256()))
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.UnauthenticatedError("the request for a secret cannot be decoded") from error
     except errors.IdentityError as error:
         raise errors.UnauthenticatedError(
@@ -105,7 +105,7 @@ class Download:
         """
         try:
             piece = msgspec.json.decode(response, type=SecretChunk)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.DamagedError(
                 "the coordinator's response to the request for a secret cannot be read"
             ) from error

@@ -100,7 +100,7 @@ def decode_envelope(raw: bytes) -> Envelope:
     """
     try:
         return _ENVELOPES.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.SignatureError(f"a signed object cannot be read: {redaction.reason(error)}") from error
 
 
@@ -258,7 +258,7 @@ class Keyring:
 def _decode_trust_body(payload: bytes) -> TrustBody:
     try:
         body = _TRUSTS.decode(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.SignatureError(f"the trust bundle cannot be read: {redaction.reason(error)}") from error
     if not 1 <= len(body.keys) <= KEYS:
         raise errors.SignatureError(f"the trust bundle has {len(body.keys)} signing keys, but must have 1 to {KEYS}")

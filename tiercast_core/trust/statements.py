@@ -43,12 +43,7 @@ def verify(cluster: names.ClusterId, kind: str, data: bytes) -> Statement:
         statement = msgspec.msgpack.decode(data, type=Statement)
         signed = _signed_bytes(cluster, kind, statement.server_id, statement.payload)
         certificates.public_key(statement.public_pem).verify(statement.signature, signed, ec.ECDSA(hashes.SHA256()))
-    except (
-        msgspec.DecodeError,
-        UnicodeDecodeError,
-        exceptions.InvalidSignature,
-        errors.IdentityError,
-    ) as error:
+    except (msgspec.DecodeError, exceptions.InvalidSignature, errors.IdentityError) as error:
         raise errors.SignatureError(f"the {kind} was altered, is damaged, or belongs to another system") from error
     return statement
 

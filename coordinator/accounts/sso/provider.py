@@ -157,7 +157,7 @@ def _check_metadata(metadata: _Metadata, issuer: str) -> None:
 
 def _decode(response: transport.Response, shape: type[_Shape], content: str) -> _Shape:
     if response.status == 200:
-        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        with contextlib.suppress(msgspec.DecodeError, RecursionError):
             return msgspec.json.decode(response.body, type=shape)
     raise errors.ProtocolError(
         f"the identity provider sent no valid {content} at {response.url} (HTTP status {response.status})",
@@ -168,7 +168,7 @@ def _decode(response: transport.Response, shape: type[_Shape], content: str) -> 
 def _token_error(response: transport.Response) -> errors.UnauthenticatedError:
     """Explain an error response of the token endpoint (RFC 6749, section 5.2)."""
     code = ""
-    with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    with contextlib.suppress(msgspec.DecodeError, RecursionError):
         code = msgspec.json.decode(response.body, type=_ErrorResponse).error
     if code == "invalid_grant":
         return errors.UnauthenticatedError(

@@ -11,7 +11,7 @@ from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import frames, kv
 
-_INVALID: Final = (errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
+_INVALID: Final = (errors.TiercastError, msgspec.DecodeError)
 _decode_put: Final = msgspec.json.Decoder(frames.PutBody).decode
 _decode_get: Final = msgspec.json.Decoder(frames.GetBody).decode
 

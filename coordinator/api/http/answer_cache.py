@@ -168,7 +168,7 @@ def request_key(request: msgspec.Struct | None) -> bytes:
 def _parse_config_version(data: bytes) -> names.Version:
     try:
         return msgspec.json.decode(data, type=_Versioned).version
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return names.NO_VERSION
 
 

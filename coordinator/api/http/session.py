@@ -203,7 +203,7 @@ async def _parse_login_body(request: web.Request) -> sessions.Login:
     body = await bodies.read(request, routes.Body.SMALL)
     try:
         return msgspec.json.decode(body, type=sessions.Login)
-    except (msgspec.DecodeError, UnicodeDecodeError):  # its text may hold the password
+    except msgspec.DecodeError:  # its text may hold the password
         raise errors.UsageError(
             "the body of the login request is invalid: a password login takes the fields `name`, `domain` and "
             "`password`, a login link takes `code`, and single sign-on takes `sso`"

@@ -78,7 +78,7 @@ def document(parts: RequestParts) -> base.File | None:
     try:
         text = _text(parts.body)
         kind = msgspec.json.decode(text, type=_Kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise _syntax_error(error) from None
     if kind.schema is msgspec.UNSET:
         return None
@@ -98,7 +98,7 @@ def decode_body(parts: RequestParts, kind: type[_Request], *, may_be_empty: bool
         )
     try:
         return msgspec.json.decode(parts.body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise _syntax_error(error) from None
 
 

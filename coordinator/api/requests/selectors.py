@@ -50,7 +50,7 @@ def check_body(route: routes.Route, parts: parameters.RequestParts) -> None:
     if field is None or parts.path.get("action", "skip") != "skip":
         return
     # A malformed body is reported when the request is built.
-    with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    with contextlib.suppress(msgspec.DecodeError, RecursionError):
         value = msgspec.json.decode(parts.body, type=dict[str, object]).get(field)
         if isinstance(value, str) and value:
             name_lists.join_values(f"the field {field}", [value])

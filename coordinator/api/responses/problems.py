@@ -53,7 +53,7 @@ def from_response(code: str, data: bytes) -> base.Problem:
     """
     try:
         return _explain_unsupported(msgspec.json.decode(data, type=base.Problem))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return base.Problem(
             code,
             *_EXPLANATIONS.get(code, (f"the coordinator returned the error code {code!r} without details", "")),

@@ -65,7 +65,7 @@ async def permit(ctx: context.RequestContext, _caller: context.Caller, body: byt
     """
     try:
         request = msgspec.json.decode(body, type=messages.InstallRequest)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError("the request cannot be read") from error
     line = join_lines.issue_token(
         ctx.deps.authority.ca_pem, ctx.deps.authority.ca_key_pem, ctx.deps.cluster, request.id

@@ -54,6 +54,6 @@ class MicAddresses:
         try:
             digest = objects.decode_target(signing.decode_envelope(item.value).payload).active.digest
             self.update_from_document(await state.body(store, digest) or b"")
-        except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
+        except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError):
             pass  # the coordinator that becomes the leader reports the damage
         self._read = item.mod_revision

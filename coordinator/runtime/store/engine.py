@@ -75,7 +75,7 @@ def load_etcd_settings(root: effects.Disk) -> access.Access | None:
     format_number.check_supported(FILE, format_number.read_version(data, msgspec.json), _FORMAT)
     try:
         result = msgspec.json.decode(data, type=EtcdSettingsFile)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError(
             f"{FILE} cannot be read", hint="recreate the file with `tiercast store recover --into`"
         ) from error

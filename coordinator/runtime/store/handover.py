@@ -83,7 +83,7 @@ def decode(data: bytes) -> HandoverContent:
     format_number.check_supported("the file from `tiercast store members`", format_number.read_version(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError(
             f"the handover file is damaged or was not written by `tiercast store members`: {redaction.reason(error)}"
         ) from error

@@ -335,7 +335,7 @@ def _parse_single_send(data: bytes) -> LocalRequest | None:
         return None
     try:
         request = msgspec.json.decode(data, type=LocalRequest)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return None
     is_other = request.get or request.watch or request.ack or request.prefix or request.wait_s or request.stored
     return request if request.write == "send" and request.keep and request.entries is None and not is_other else None
@@ -394,7 +394,7 @@ async def _read_request(stream: anyio.abc.SocketStream, part: bytes = b"") -> Lo
                 while b"\n" not in part and len(data) <= (WRITE_BYTES if _VALUES.search(data) else ASK_BYTES):
                     data += (part := await stream.receive())
         request = msgspec.json.decode(data.partition(b"\n")[0], type=LocalRequest)
-    except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (*_GONE, msgspec.DecodeError) as error:
         reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)
         raise errors.UsageError(
             f'the request must be one line of JSON, such as {{"watch": "view"}} ({reason})'

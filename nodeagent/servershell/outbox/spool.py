@@ -175,7 +175,7 @@ class Spool:
                     for template, (values, stamp, checksum) in stored.items()
                     if _checksum(values) == checksum
                 }
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError:
             _LOG.error("the reported keys are damaged and must be written again")
         self._is_loaded = True
 

@@ -192,7 +192,7 @@ class SiteTurns:
         async def ask_one(server: names.ServerName) -> None:
             if (data := await peer_replicas.fetch_pieces(self._env, addresses[server], request, STATE_BYTES)) is None:
                 return
-            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+            with contextlib.suppress(msgspec.DecodeError):
                 if (state := msgspec.msgpack.decode(data, type=ServerState)).server == server:
                     responses[server], self._peers[server] = state, _Peer(state, self._now(), began_at)
 

@@ -332,7 +332,7 @@ class ServiceDirectory:
                         self.notify()
                     update = await service_stream.receive(stream)
                     report = update or report
-        except (*peer_replicas.PROBLEMS, UnicodeDecodeError) as error:
+        except peer_replicas.PROBLEMS as error:
             # An agent that is too old or denies the request closes the connection, but so does one that crashes.
             if not is_awaiting_report or self._tracker.has_valid_report(server, self._env.clock.monotonic()):
                 return _classify(error)

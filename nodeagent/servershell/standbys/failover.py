@@ -190,7 +190,7 @@ class Failover:
         self._check(sender)
         try:
             request = msgspec.msgpack.decode(data, type=Request)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.ProtocolError("cannot read the failover request that another server sent") from error
         self._check_not_duplicate_machine(sender, request.claim)
         is_invited = self.votes.join_sets(request.sets)

@@ -327,7 +327,7 @@ def _load(layout: settings.ServerDirectoryLayout) -> StoredVotes:
         return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=StoredVotes)
     except FileNotFoundError:
         return StoredVotes()
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (OSError, msgspec.DecodeError) as error:
         _LOG.error(
             "cannot read the votes about standbys; waiting for the coordinator",
             reason=redaction.reason(error),

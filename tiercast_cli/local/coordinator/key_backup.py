@@ -108,7 +108,7 @@ def _decode_backup(data: bytes) -> Backup:
     format_number.check_supported("the backup", format_number.read_version(data), FORMAT)
     try:
         backup = msgspec.msgpack.decode(data, type=Backup)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.DamagedError(f"the backup cannot be read: {redaction.reason(error)}") from error
     if backup.format != FORMAT:
         raise errors.DamagedError(f"the backup has an unsupported format: {backup.format} (expected {FORMAT})")

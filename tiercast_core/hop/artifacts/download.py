@@ -75,7 +75,7 @@ async def receive(stream: streams.Stream) -> messages.Response:
     """
     try:
         response: messages.Response = messages.RESPONSE.decode(await stream.receive())
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError("the response to an artifact request cannot be read") from error
     return response
 

@@ -104,7 +104,7 @@ class Service:
                     await self._serve(stream)
                 finally:
                     stream.close()
-            except (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError) as error:
+            except (OSError, errors.TiercastError, msgspec.DecodeError) as error:
                 _LOG.debug("an artifact connection ended", reason=redaction.reason(error))
             finally:
                 self._scopes.discard(scope)

@@ -32,7 +32,7 @@ The time exceeds the longest `heartbeat` interval that a site can have.
 PARENT_CHECK_S = 2.0  # how soon the connection follows the configuration's connection to another parent
 
 _LOG = logs.Log("keys")
-_FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
+_FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError)
 
 Address = streams.Address
 

@@ -36,7 +36,7 @@ REPORT_S, REPORT_CHECK_S = 0.05, 0.002  # how long a relay waits for its servers
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _LOG = logs.Log("keys")
-_FAILURES = (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
+_FAILURES = (OSError, errors.TiercastError, msgspec.DecodeError)
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -275,7 +275,7 @@ class Service:
     def _take_ack(self, child: _Child, data: bytes) -> None:
         try:
             ack = messages.ACK.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError:
             ack = None
         if ack is None or not child.window.awaits_ack:
             child.line.transport.abort()

@@ -22,7 +22,7 @@ from tiercast_core.propagation.outbox import messages, window
 KEEPALIVE_S = streams.OUTBOX.silent_s / 3
 PARENT_CHECK_S = 2.0
 UNREAD_MESSAGES, UNREAD_BYTES = 64, 4 * messages.MESSAGE_BYTES
-FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
+FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError)
 
 _PART, _END, _ACK, _KEEPALIVE, _REFUSAL = b"P", b"E", b"A", b"K", b"R"
 

@@ -55,7 +55,7 @@ class StalenessTracker(msgspec.Struct):
         """Verify and record a signed coordinator heartbeat, and return whether it is newer than the previous
         heartbeat.
 
-        Raises `SignatureError`, `msgspec.DecodeError` or `UnicodeDecodeError` if the heartbeat is invalid.
+        Raises `SignatureError` or `msgspec.DecodeError` if the heartbeat is invalid.
         """
         if raw == self.raw:
             return False  # most heartbeats repeat the last one, which needs no verification
@@ -75,7 +75,7 @@ class StalenessTracker(msgspec.Struct):
         """
         try:
             fresh = objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH))
-        except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
+        except (errors.SignatureError, msgspec.DecodeError):
             return -1 if self.raw else 0
         if fresh.order >= self.order:
             return int(fresh.order > self.order)

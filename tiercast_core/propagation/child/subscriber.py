@@ -528,7 +528,7 @@ class Subscriber:
     def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:
             newer = self.freshness.on_heartbeat(raw, self.verifier.keyring, now)
-        except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError) as problem:
+        except (errors.SignatureError, msgspec.DecodeError) as problem:
             previous_error, self._freshness_error = self._freshness_error, redaction.reason(problem)
             if previous_error == self._freshness_error:
                 return ()  # log it only once, because every heartbeat repeats the same object

@@ -215,5 +215,5 @@ def decode(data: bytes) -> tuple[Report, ...]:
     """Decode failover reports. If the data is unreadable, return no reports, as if the message had been lost."""
     try:
         return _REPORTS.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return ()

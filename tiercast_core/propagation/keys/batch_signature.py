@@ -53,13 +53,13 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.SiteKeyDigests:
                 "the coordinator's signature does not match the received digests of the published keys"
             )
         return messages.HEAD.decode(signed.head)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError("the signed digests of the published keys cannot be read") from error
 
 
 def decode_unverified(raw: bytes) -> messages.SiteKeyDigests:
     """Decode a `SignedHead` from the local disk without checking its signature, which was verified before it was
-    stored. Raises `msgspec.DecodeError` or `UnicodeDecodeError` if the data is malformed.
+    stored. Raises `msgspec.DecodeError` if the data is malformed.
     """
     return messages.HEAD.decode(messages.SIGNED_HEAD.decode(raw).head)
 

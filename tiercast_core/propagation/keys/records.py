@@ -61,7 +61,7 @@ def decode(
         try:
             record = _RECORD.decode(body)
             head = batch_signature.decode_unverified(record.head)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise _damaged_error(start) from error
         trees = snapshot.matching_trees(
             snapshot.apply_patches({} if last is None else last.trees, record.patches), head

@@ -141,7 +141,7 @@ def unpack(payload: bytes) -> Batch:
     """Decode a batch. Raises `ProtocolError` if it is malformed or too large."""
     try:
         return msgspec.msgpack.decode(zstd.ZstdDecompressor().decompress(payload, MESSAGE_BYTES), type=Batch)
-    except (zstd.ZstdError, msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (zstd.ZstdError, msgspec.DecodeError) as error:
         raise errors.ProtocolError("a batch of outbox entries cannot be read") from error
 
 

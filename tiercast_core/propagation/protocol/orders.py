@@ -105,7 +105,7 @@ class OrderVerifier:
         """
         try:
             order = msgspec.msgpack.decode(keyring.verify(raw, kind), type=fields)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise errors.SignatureError(
                 f"the coordinator's command cannot be read: {redaction.reason(error)}"
             ) from error

@@ -115,7 +115,7 @@ async def read_guard(through: gateway.Gateway, prefix: str, cluster: names.Clust
         return None
     try:
         result = _GUARD.decode(guard_range.kvs[0].value)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError:
         raise errors.InUseError(
             f"the etcd key {prefix}/guard was not written by Tiercast", hint="choose another prefix"
         ) from None

@@ -63,7 +63,7 @@ def decode_counter(response: messages.Range) -> WriteCounter:
     """Decode the write counter from etcd's response. Raises `DamagedError` if the key has another content."""
     try:
         return msgspec.json.decode(response.kvs[0].value, type=WriteCounter) if response.kvs else WriteCounter()
-    except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
+    except msgspec.MsgspecError as problem:
         name = response.kvs[0].key.decode(errors="replace")
         raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
 

@@ -47,7 +47,7 @@ class Detector:
         if disk is not None and (data := disk.read(FILE)) is not None:
             try:
                 self._evidence = self._saved = msgspec.json.decode(data, type=Evidence)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError:
                 warn(f"the file {FILE} is damaged, so it cannot show whether etcd was restored before this start")
 
     @property

@@ -37,7 +37,7 @@ def lost_log_end(directory: files.Files) -> log.Position | None:
     """
     try:
         return _POSITION.decode(directory.read(MARK)) if is_marked(directory) else None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         return None
 
 

@@ -31,7 +31,7 @@ LAST: Final = 1
 BULK: Final = 2
 STAGE_BYTES: Final = 64 * 1024  # many small messages are read at once
 _FRAME: msgspec.msgpack.Decoder[messages.Frame] = msgspec.msgpack.Decoder(messages.Frame)
-_PEER_ERRORS = (errors.TiercastError, msgspec.MsgspecError, UnicodeDecodeError)
+_PEER_ERRORS = (errors.TiercastError, msgspec.MsgspecError)
 
 
 class Host(Protocol):
