@@ -105,16 +105,26 @@ def read_lines(process, count):
     return [process.stdout.readline().strip() for _ in range(count)]
 
 
-def test_a_program_that_fails_after_its_acknowledgement_has_rejected_the_values(till):
-    till.put("good")
-    process = till.start("--cache", "cache")
+@pytest.mark.parametrize("options", [(), ("--cache", "cache")], ids=["from memory", "with a cache"])
+def test_a_program_that_fails_twice_after_a_restart_returns_to_the_last_good_values(till, options):
+    good = till.put("good")
+    process = till.start(*options)
     till.await_report(state="current")
     wrong = till.put("wrong")
     till.await_report(state="current", revision=wrong)
     (till.directory / "crash").touch()
-    assert (process.wait(), read_lines(process, 3), till.cached()) == (9, ["good", "wrong", ""], "good")
-    assert till.folder in process.stderr.readlines()[-1]
-    assert "code 9" in till.await_report(state="rejected", rejected=wrong)["reason"]
+    assert read_lines(process, 4) == ["good", "wrong", "wrong", "good"]
+    assert "code 9" in till.await_report(state="rejected", revision=good, rejected=wrong)["reason"]
+    assert not options or till.cached() == "good"
+    till.await_report(state="current", revision=till.put("good-2"), pid=process.pid)
+
+
+def test_without_ready_the_exit_code_0_ends_the_command_also_after_a_restart(till):
+    till.put("good")
+    process = till.start(program=("sh", "-c", "echo $URL; [ $URL = done ] || exec sleep 600"))
+    till.await_report(state="current")
+    till.put("done")
+    assert (process.wait(), read_lines(process, 3)) == (0, ["good", "done", ""])
 
 
 def test_values_that_were_cached_only_for_lack_of_others_are_rejected_at_each_start(till):
@@ -231,10 +241,11 @@ def test_a_program_that_does_not_become_ready_is_started_with_the_last_good_valu
     assert "not ready" in till.await_report(state="rejected", revision=good)["reason"]
 
 
-def test_a_program_that_fails_with_all_values_ends_the_command_with_its_exit_code(till):
+@pytest.mark.parametrize("options", [(), READY], ids=["without a check", "with a check"])
+def test_a_program_that_fails_with_all_values_ends_the_command_with_its_exit_code(till, options):
     till.put("good")
     program = ("sh", "-c", "echo $URL; test -e ready-good && exit 7; touch ready-good; exec sleep 600")
-    process = till.start(*READY, program=program)
+    process = till.start(*options, program=program)
     till.await_report(state="current")
     newest = till.put("other")
     assert (process.wait(), read_lines(process, 5)) == (7, ["good", "other", "other", "good", ""])

@@ -424,7 +424,7 @@ def test_exec_reports_a_revision_once_its_program_runs_with_it(system, client, f
             await_states(system, folder, "current")
             client.put(f"{folder}size", "3")
             assert "code 9" in await_states(system, folder, "rejected")[0]["reason"]
-            assert process.wait(conditions.EFFECT_S) == 9
+            assert [process.stdout.readline() for _ in range(3)] == ["2\n", "stopping\n", "2\n"]
         finally:
             process.terminate()
 

@@ -31,12 +31,16 @@ RETRY_S = 15.0  # as in the Python client
 SCHEMAS_S = 2.0  # they only give warnings, so they must not delay a start from the cache for long
 
 _restart_options = options.combine(
-    click.option("--restart", is_flag=True, help="Restart COMMAND when a variable changes."),
+    click.option(
+        "--restart",
+        is_flag=True,
+        help="Restart COMMAND when a variable changes, and return to the last good values if it fails within 60s.",
+    ),
     click.option(
         "--ready",
         metavar="COMMAND",
         help="Acknowledge new values only after this check has succeeded, and return to the last good values if the "
-        "program exits within 60s or does not become ready.",
+        "program does not become ready.",
     ),
     click.option(
         "--ready-timeout",

@@ -1,6 +1,6 @@
 """Runs the program of `kv exec --restart`, and carries out what `settings_fallback` decides about its values.
 
-Invariant: without a readiness check, a program that has exited on its own is never started again.
+Invariant: without a readiness check, the first run and a run that exits with code 0 are never repeated.
 """
 
 import math
@@ -211,7 +211,7 @@ class Runner:
         assert failed is not None
         reason = f"the program exited with code {code} after {run_s:.1f} s"
         verdict = fallback.on_failure(reason, now, is_clean=not code)
-        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready else None
+        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready or self._starts > 1 else None
         is_soon_after_restart = self._starts > 1 and run_s < limits.PROBATION_S
         is_suspect = verdict is not settings_fallback.Verdict.UNRELATED or is_soon_after_restart
         has_rejected = is_suspect and not next_attempt
