@@ -18,7 +18,8 @@ from collections.abc import Callable
 import msgspec
 
 from nodeagent.main import control_client
-from nodeagent.supervision import memory_directory, saved_settings, stop_deadline
+from nodeagent.servershell.old_data import start_check
+from nodeagent.supervision import memory_directory, saved_settings, stop_deadline, unreviewed_roles
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings, wording
 from tiercast_core import names
@@ -55,6 +56,8 @@ DELETED = (
     "run",
     "secrets",
     saved_settings.FOLDER,
+    start_check.MODE_FILE,
+    unreviewed_roles.FOLDER,
     "snapshots",
 )
 """The files and directories that `server leave` deletes before it deletes the server's identity."""

@@ -19,9 +19,9 @@ import msgspec
 
 from nodeagent.installer import install, launcher
 from nodeagent.main import install_service, leave_system, stop_server
-from nodeagent.servershell.old_data import program_data, start_check
+from nodeagent.servershell.old_data import program_data
 from nodeagent.servershell.workers import node_folder
-from nodeagent.supervision import memory_directory, unreviewed_roles
+from nodeagent.supervision import memory_directory
 from tiercast import errors
 from tiercast.common import settings, wording
 from tiercast_core.artifacts import release
@@ -29,8 +29,6 @@ from tiercast_core.host import lock, procfs
 
 SERVER = (
     *leave_system.DELETED,
-    start_check.MODE_FILE,
-    unreviewed_roles.FOLDER,
     "hosts",
     "keys.sock",
     "proxy",

@@ -10,7 +10,7 @@ import pathlib
 import subprocess
 import tempfile
 
-from tests.released import releases, signatures
+from tests.released import releases, signatures, upgrade_notes
 from tests.support import released_program
 
 PUBLIC_MODULES = ("tiercast", "tiercast.aio", "tiercast.testing", "coordinator.role", "nodeagent.testing")
@@ -32,7 +32,8 @@ def find(place: str, default: object = None) -> object:
 def documented() -> list[str]:
     """Return the lines `module:name(parameters)` of everything that the previous release has documented."""
     text = (releases.PREVIOUS.folder / "documented.txt").read_text(encoding="utf-8")
-    return releases.with_current_modules(text).splitlines()
+    lines = releases.with_current_modules(text).splitlines()
+    return [line for line in lines if line.rpartition(".")[2] not in upgrade_notes.REMOVED_FIELDS]
 
 
 def is_kept(line: str) -> bool:

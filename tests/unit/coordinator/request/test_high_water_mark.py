@@ -33,7 +33,7 @@ def test_the_mark_of_the_next_revision_is_written_before_that_is_applied() -> No
         await served.ctx.expect_revision()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(world.disk, "stage", full)
-            code, answer = await world.apply(served, builders.document())
+            code, answer = await world.apply(served, builders.document(), keep=0)  # turns need a second target
             assert (code, answer["version"]) == ("", [1, 2]), "everything was there already"
             code, _ = await world.apply(served, OTHER)
             assert code == "no_space"

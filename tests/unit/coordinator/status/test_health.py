@@ -44,7 +44,7 @@ async def test_a_failure_shows_while_a_release_waits_and_only_on_the_failed_role
     chain.agents["a1"].failing_roles = ("shopa1",)
     await chain.run(2)
     view = await status_of(chain, site="a", details=True)
-    assert [condition_text.from_view(one) for one in (view.sites[0], *view.sites[0].servers)] == [
+    assert [(one.health, one.progress, one.presence) for one in (view.sites[0], *view.sites[0].servers)] == [
         ("failed", "scheduled", "online"),
         ("failed", "scheduled", "online"),
         ("healthy", "scheduled", "online"),

@@ -23,7 +23,9 @@ def status_view(
     """Sites s0, s1, ... with so many servers of each state."""
     order = [*WORDS[1:], "converged"]
     sites = [
-        base.SiteView(f"s{index}", next(word for word in order if one.get(word)), one, ())
+        base.SiteView(
+            f"s{index}", next(word for word in order if one.get(word)), one, (), ready=one.get("converged", 0)
+        )
         for index, one in enumerate(counts)
     ]
     total = sum(sum(one.values()) for one in counts)

@@ -20,7 +20,7 @@ from coordinator.runtime.store import control_socket, engine
 from nodeagent.main import join_server
 from tests.support import fake_mic_people, terminal
 from tiercast import errors
-from tiercast.api import base
+from tiercast.api import base, kv
 from tiercast.common import clock
 from tiercast.connection import contexts
 from tiercast_cli.local.agent import join_commands
@@ -234,6 +234,7 @@ def a_plan(given: Given) -> Any:
 
 
 def a_transaction(given: Given) -> Any:
+    given.cli.system.answers[Verb.KV_TXN] = kv.Done(revision=45, responses=(kv.Response(op="put"),))
     assert given.cli.run("kv", "txn", str(given.file)).exit == 0
     assert given.cli.run("kv", "txn", stdin=given.data).exit == 0
     by_file, by_stdin = [request for verb, request in given.cli.system.requests if verb == Verb.KV_TXN]

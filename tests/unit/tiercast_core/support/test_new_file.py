@@ -51,12 +51,14 @@ def test_an_interrupted_file_is_removed(tmp_path: pathlib.Path) -> None:
 
 
 @pytest.mark.usefixtures("full")
-@pytest.mark.parametrize("write", [store._export, administration._write_snapshot])
-def test_a_snapshot_that_finds_no_room_leaves_nothing_and_names_the_file(write: object, tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize(("write", "about"), [(store._export, HEADER), (administration.write_snapshot, HEADER.cluster)])
+def test_a_snapshot_that_finds_no_room_leaves_nothing_and_names_the_file(
+    write: object, about: object, tmp_path: pathlib.Path
+) -> None:
     target = tmp_path / "copy"
 
     async def save(file: pathlib.Path) -> int:
-        write(file, HEADER, mvcc.State())
+        write(file, about, mvcc.State())
         return 1
 
     request = msgspec.json.encode(control_socket.ControlRequest("snapshot", str(target)))
