@@ -94,6 +94,7 @@ def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, varia
         "command": ["sh", "-c", _SEEN, "{files}", "{state}"],
         "files": {"word": word},
         "reload": "SIGHUP",
+        "applied": ["true"],
         "environment": {"WORD": variable},
         "ready": {"after": "1ms"},
     }

@@ -47,7 +47,7 @@ applications:                            # each is released on its own, as in `t
         params:
           user: www-data
           command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
-          check: [/usr/sbin/nginx, -e, stderr, -t, -q, -c, "{files}/nginx.conf"]
+          check: [sh, -c, "/usr/sbin/nginx -e stderr -t -q -c {files}/nginx.conf && ls /proc > {state}/pids"]
           files:
             nginx.conf: |
               pid {state}/nginx.pid;
@@ -61,7 +61,8 @@ applications:                            # each is released on its own, as in `t
               }
             shops.conf:                  # with max_fails=0, nginx uses a shop again as soon as it has restarted
               template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000 max_fails=0; {% endfor %}'
-          reload: SIGHUP
+          reload: SIGHUP                 # `applied` waits for a worker that `check` has not listed
+          applied: [sh, -c, "pgrep -P $(cat {state}/nginx.pid) | grep -qvxFf {state}/pids"]
           ready: {tcp: 8080}
       db:                                # one instance of the group is active, and the other is its standby
         type: process

@@ -11,6 +11,7 @@ templates:
         index.html: |
           {role} on {server} in {site}
       reload: SIGCONT              # http.server reads its files on every request, so it can ignore this signal
+      applied: ["true"]            # and the reload needs no confirmation
       ready: {tcp: 8080}
       stop: {signal: SIGTERM, timeout: 5s}
 

@@ -33,6 +33,7 @@ def text(sites: int, tax: int) -> str:
         "environment": {"STORE": "{var:store}", "SITE": "{site}", "RELAY": "{address:ic}"},
         "files": {"app.conf": _SETTINGS},
         "reload": "SIGCONT",
+        "applied": ["true"],
         "ready": {"after": "0s"},
     }
     return json.dumps(

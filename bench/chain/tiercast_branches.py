@@ -15,6 +15,7 @@ _SHOP = {
     "files": {branches.SETTINGS_FILE: "tax={var:tax}\n"},
     "environment": {"SHOP_FILES": "{files}", "SHOP_RELEASE": "{artifact:app}"},
     "reload": "SIGCONT",
+    "applied": ["true"],
     "ready": {"after": "0s"},
 }
 FOLDER = "till/"

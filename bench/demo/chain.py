@@ -34,6 +34,7 @@ templates:
       artifacts: {pictures: pictures/1}
       secrets: {database: {from: shop/database, environment: DB_PASSWORD}}
       reload: SIGCONT
+      applied: ["true"]
       ready: {tcp: 8080}
 
 site_templates:

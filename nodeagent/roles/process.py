@@ -384,7 +384,8 @@ class ProcessRole:
             self._program = previous
             self._signal(wanted.params.reload)
             self._watch.handle(readiness.ReloadReverted())
-            raise role.RoleRefusedError("reload_not_taken", outcome.describe(wanted.params.applied[0], RELOAD_TAKEN_S))
+            detail = outcome.describe("`applied`", RELOAD_TAKEN_S)
+            raise role.RoleRefusedError("reload_not_taken", f"the reload was not confirmed and was undone: {detail}")
 
     def _signal(self, name: str) -> None:
         assert self._supervisor is not None

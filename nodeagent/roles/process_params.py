@@ -201,7 +201,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     reload: Annotated[
         str | None,
         _description(
-            "The signal that makes the program reload its files. If set, a change of `files` needs no restart."
+            "The signal that makes the program reload its files. If set, a change of `files` needs no restart. It "
+            "requires `applied`."
         ),
     ] = None
     ready: Annotated[
@@ -231,9 +232,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ] = None
     check: Annotated[Words | None, _description("A command that validates new files before they are used.")] = None
-    applied: Annotated[Words | None, _description("A command that exits with status 0 once a reload is complete.")] = (
-        None
-    )
+    applied: Annotated[
+        Words | None,
+        _description(
+            'A command that exits with status 0 once the program has reloaded its files. `["true"]` skips the check.'
+        ),
+    ] = None
     health: Annotated[
         Ready | None,
         _description(
@@ -578,6 +582,13 @@ _UNCHECKED = role.Doubt(
     "program keeps no data",
     rejects_change=True,
 )
+_UNCONFIRMED = role.Doubt(
+    ("reload",),
+    "`reload` requires `applied`, because a program may keep its old files after the signal",
+    'set `applied` to a command that succeeds once the program uses the new files, or to ["true"] to skip the check; '
+    "without `reload`, the program is restarted instead",
+    rejects_change=True,
+)
 
 
 def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
@@ -590,6 +601,7 @@ def find_warnings(params: role.Params) -> tuple[role.Doubt, ...]:
         *probe_params.find_warnings("ready", params.ready),
         *probe_params.find_warnings("health", params.health),
         *((_UNCHECKED,) if params.standby is not None and params.synced is None else ()),
+        *((_UNCONFIRMED,) if params.reload is not None and params.applied is None else ()),
     )
 
 

@@ -102,6 +102,7 @@ class System:
             "artifacts": {"app": f"shop/{self.revisions // RELEASE_EVERY}"},
             "files": {"prices": "{var:prices}"},
             "reload": "SIGCONT",
+            "applied": ["true"],
             "ready": {"after": "0s"},
         }
         sites = {

@@ -18,6 +18,7 @@ templates:
       command: [/usr/lib/postgresql/15/bin/postgres, -D, data, -k, "{state}", -h, "{address}", -c, "hba_file={files}/hba.conf"]
       files: {hba.conf: "local all all peer\nhost all all samenet scram-sha-256\n"}
       reload: SIGHUP
+      applied: ["true"]
       stop: {signal: SIGINT, timeout: 30s}
       ready: {tcp: 5432}
   redis:
@@ -46,6 +47,7 @@ templates:
         shops.conf:
           template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000;{{ " " if not loop.last }}{% endfor %}'
       reload: SIGHUP
+      applied: ["true"]
       ready: {tcp: 8080}
   shop:
     type: process
@@ -230,6 +232,7 @@ roles:
             server { listen {address}:8090; root /srv/repo; }
           }
       reload: SIGHUP
+      applied: ["true"]
       ready: {tcp: 8090}
 structure:
   hq:

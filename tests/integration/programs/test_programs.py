@@ -9,10 +9,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Self
 
 import pytest
+import yaml
 
 from bench.demo import addresses, cluster, observe
 from tests.integration import redis_writer, two_site_cluster
-from tests.support import loaded_commands
+from tests.support import loaded_commands, manual
 from tiercast_core.host import procfs
 
 pytestmark = [pytest.mark.integration, pytest.mark.programs]
@@ -50,12 +51,13 @@ while :; do sleep 0.2; done
 
 
 def web(word: str, extra: str = "") -> dict[str, Any]:
-    start = ["nginx", "-e", "stderr", "-c", "{files}/nginx.conf"]
+    """Return an nginx role that is checked and reloaded as in the guide."""
+    guide = (manual.DOCS / "how-to" / "run-a-program.md").read_text(encoding="utf-8")
+    documented = yaml.safe_load(guide.partition("```yaml")[2].partition("```")[0])["roles"]["web"]["params"]
     params = {
-        "command": start,
+        "command": ["nginx", "-e", "stderr", "-c", "{files}/nginx.conf"],
         "files": {"nginx.conf": PAGE.format(word=word, extra=extra)},
-        "check": [*start, "-t", "-q"],
-        "reload": "SIGHUP",
+        **{name: documented[name] for name in ("check", "reload", "applied")},
         "ready": {"http": {"port": WEB}, "interval": "200ms"},
     }
     return {"type": "process", "params": params}
@@ -200,6 +202,18 @@ def test_no_request_fails_while_files_change_and_a_bad_one_is_refused_everywhere
     assert 'unknown directive "nonsense"' in roles
     assert visitors.failed == []
     assert visitors.seen == {"one", "two", "three", "five"}
+
+
+def test_apply_fails_if_nginx_keeps_its_old_configuration(servers: Servers) -> None:
+    """`nginx -t` passes, but a running nginx cannot bind every address while it holds the port on one."""
+    servers.applied(c1={"web1": web("old")})
+    role = web("new")
+    role["params"]["files"]["nginx.conf"] = role["params"]["files"]["nginx.conf"].replace("{address}:8080", "8080")
+    assert servers.apply(c1={"web1": role}).code == 5
+    assert "reload_not_taken" in servers.run("roles").out
+    assert observe.page(PLACES["c1"].address, WEB) == "old"
+    servers.applied(c1={"web1": web("new")})
+    assert observe.page(PLACES["c1"].address, WEB) == "new"
 
 
 def test_redis_keeps_its_keys_whatever_becomes_of_its_role(servers: Servers) -> None:

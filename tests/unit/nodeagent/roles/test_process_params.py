@@ -219,3 +219,13 @@ def test_a_host_header_that_resembles_an_address_gets_a_warning(host, address, w
     probe = {"http": {"port": 80, "host": host}, "address": address}
     warnings = process_params.find_warnings(process_type.TYPE.read({"command": ["run"], "health": probe}))
     assert [warning.path for warning in warnings] == [("health", "http", "host")] * warns
+
+
+def test_a_change_is_rejected_if_its_reload_is_not_confirmed() -> None:
+    unconfirmed = params(reload="SIGHUP")
+    assert [(one.path, one.rejects_change) for one in process_params.find_warnings(unconfirmed)] == [
+        (("reload",), True)
+    ]
+    confirmed = params(reload="SIGHUP", applied=["true"])
+    assert process_params.find_warnings(confirmed) == ()
+    assert process_params.can_reload(unconfirmed, confirmed)

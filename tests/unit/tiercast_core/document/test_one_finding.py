@@ -42,6 +42,7 @@ roles:
       command: [sleep, "100"]
       environment: {MODE: "0644"}
       reload: SIGHUP
+      applied: ["true"]
       ready: {tcp: 8080}
       stop: {signal: SIGTERM, timeout: 5s}
   web1: {like: web, enabled: true}
