@@ -27,8 +27,8 @@ class Program:
         self.runs = []
         self.boot(self.newest)
 
-    def boot(self, saved):
-        self.fallback = settings_fallback.Fallback(saved, TIMEOUT_S)
+    def boot(self, saved, recent=()):
+        self.fallback = settings_fallback.Fallback(saved, TIMEOUT_S, recent=recent)
         self.fallback.on_values(self.newest, self.now)
         self.start()
 
@@ -45,7 +45,7 @@ class Program:
         if step == "crash":
             self.fail()
         elif step == "reboot":
-            self.boot(self.fallback.saved)
+            self.boot(self.fallback.saved, self.fallback.recent)
         else:
             number = self.newest.revision + 1
             self.newest = Values({"KIND": step, "NUMBER": str(number)}, number)
@@ -116,6 +116,20 @@ def test_withdrawn_values_never_return(staged_s, steps):
 
 
 PAUSES = strategies.sampled_from([0.2, 3, 12, 40, 90, 400])
+
+
+@hypothesis.given(strategies.floats(12, 200), strategies.sampled_from(list(KINDS)[1:]), strategies.floats(0, 200))
+def test_program_returns_to_the_values_that_it_ran_last_whenever_the_power_fails(good_s, kind, wrong_s):
+    program = Program()
+    program.wait(100)
+    program.perform("good")
+    last = program.newest
+    program.wait(good_s)
+    program.perform(kind)
+    program.wait(wrong_s)
+    program.perform("reboot")
+    program.wait(250)
+    assert program.fallback.in_use == last
 
 
 @hypothesis.given(PAUSES, PAUSES, strategies.sampled_from(["exits", "hangs"]), strategies.booleans(), strategies.data())

@@ -28,6 +28,18 @@ class Previous(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
+class Unproven(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Values that are newer than the good ones. Only the cache for secrets has their secrets."""
+
+    keys: dict[str, str | None]
+    revision: int
+    secrets: dict[str, str | None] = {}
+    versions: dict[str, int] = {}
+
+    def __repr__(self) -> str:
+        return f"Unproven({self.revision})"
+
+
 class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
     """The keys of a folder at one store revision. The server agent saves a role's values in the same format."""
 
@@ -37,6 +49,14 @@ class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
     is_provisional: bool = False
     """Whether a supervisor has saved the keys before they had proved to work."""
     previous: Previous | None = None
+    recent: tuple[Unproven, ...] = ()
+    """The values with which the program has worked since, but only briefly. The newest come first."""
+    is_service: bool = False
+    """Whether the program is known to keep running, so that a failed start may be repeated with other values."""
+    is_untried: bool = False
+    """Whether the keys were saved by a command that does not see how its program fares."""
+    last_read: Unproven | None = None
+    """What such a command has read, if the file already had a program's good values."""
 
     def has_same_content(self, other: "Cached | None") -> bool:
         """Return whether writing this over another file would only change the revision or the time."""
@@ -44,7 +64,14 @@ class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def _content(cached: Cached) -> Cached:
-    return msgspec.structs.replace(cached, revision=0, previous=cached.previous and Previous(cached.previous.keys, 0.0))
+    replace = msgspec.structs.replace
+    return replace(
+        cached,
+        revision=0,
+        previous=cached.previous and Previous(cached.previous.keys, 0.0),
+        recent=tuple(replace(one, revision=0) for one in cached.recent),
+        last_read=cached.last_read and replace(cached.last_read, revision=0),
+    )
 
 
 class CachedWithSecrets(Cached, frozen=True, kw_only=True):
@@ -107,6 +134,20 @@ def file_name(reader: str) -> str:
 def load(path: pathlib.Path, prefix: str) -> Cached | None:
     """Return the saved keys of a folder. If the file exists but is unusable, log the reason."""
     return _load(path, prefix, Cached)
+
+
+def keep_good_values(path: pathlib.Path, untried: _C, read: Unproven) -> _C:
+    """Return what may replace a file, for values that no program has tried."""
+    try:
+        old = msgspec.json.decode(path.read_bytes(), type=type(untried))
+    except (OSError, ValueError):
+        return untried
+    if old.is_untried or any(
+        getattr(old, one, "") != getattr(untried, one, "") for one in ("prefix", "secrets_prefix")
+    ):
+        return untried
+    is_known = (old.keys, getattr(old, "secrets", {})) == (read.keys, read.secrets) and not old.recent
+    return msgspec.structs.replace(old, last_read=None if is_known else read)
 
 
 def _load(path: pathlib.Path, prefix: str, kind: type[_C]) -> _C | None:

@@ -2,10 +2,22 @@
 
 import os
 import pathlib
+from typing import NamedTuple
 
 from tiercast import errors
 from tiercast.connection.portable import runtimes
 from tiercast.settings import cache_file, sources
+
+
+class Contents(NamedTuple):
+    """What a cache has. `cache_file.Cached` describes the fields."""
+
+    good: sources.Snapshot
+    is_provisional: bool = False
+    previous: cache_file.Previous | None = None
+    recent: tuple[sources.Snapshot, ...] = ()
+    is_service: bool = False
+    last_read: sources.Snapshot | None = None
 
 
 class Caches:
@@ -18,40 +30,51 @@ class Caches:
             raise errors.UsageError("the two caches cannot be one file", hint="name only the cache for secrets")
         self._written: cache_file.Cached | None = None
         self.loaded_from = self._path
-        self.is_provisional = False
-        """The flag of the snapshot that was last loaded or saved."""
-        self.previous: cache_file.Previous | None = None
-        """The previous keys that `load` has found."""
 
-    async def load(self, runtime: runtimes.Runtime) -> sources.Snapshot | None:
+    async def load(self, runtime: runtimes.Runtime) -> Contents | None:
         """Unless a cache has the secrets, this raises the error of a failed attempt to read them."""
+        cached: cache_file.Cached | None
         if self._secrets is not None and (whole := self._secrets.load()) is not None:
-            self.loaded_from, self.is_provisional, self.previous = (
-                self._secrets.path,
-                whole.is_provisional,
-                whole.previous,
-            )
+            cached, self.loaded_from = whole, self._secrets.path
             secrets = sources.Secrets(whole.secrets, prefix=whole.secrets_prefix, versions=whole.versions)
-            return sources.Snapshot(whole.keys, whole.revision, secrets)
-        if self._path is not None and (cached := cache_file.load(self._path, self._source.prefix)) is not None:
-            self._written, self.is_provisional, self.previous = cached, cached.is_provisional, cached.previous
-            return sources.Snapshot(cached.keys, cached.revision, await self._source.read_secrets(runtime))
-        return None
+        elif self._path is not None and (cached := cache_file.load(self._path, self._source.prefix)) is not None:
+            self._written, secrets = cached, await self._source.read_secrets(runtime)
+        else:
+            return None
 
-    def save(
-        self, snapshot: sources.Snapshot, *, is_provisional: bool, previous: cache_file.Previous | None = None
-    ) -> None:
-        fields = (self._source.prefix, snapshot.revision, snapshot.keys, is_provisional, previous)
-        cached, secrets = cache_file.Cached(*fields), snapshot.secrets
-        if self._path is not None and not cached.has_same_content(self._written):
-            cache_file.save(self._path, cached)
+        def to_snapshot(one: cache_file.Unproven) -> sources.Snapshot:
+            own = sources.Secrets(one.secrets, prefix=secrets.prefix, versions=one.versions)
+            return sources.Snapshot(one.keys, one.revision, secrets if cached is self._written else own)
+
+        return Contents(
+            sources.Snapshot(cached.keys, cached.revision, secrets),
+            cached.is_provisional,
+            cached.previous,
+            tuple(map(to_snapshot, cached.recent)),
+            cached.is_service,
+            to_snapshot(cached.last_read) if cached.last_read else None,
+        )
+
+    def save(self, contents: Contents, *, is_untried: bool = False) -> None:
+        """Values that no program has tried never replace good ones, and are saved beside them."""
+        good, secrets = contents.good, contents.good.secrets
+        fields = (self._source.prefix, good.revision, good.keys, contents.is_provisional, contents.previous)
+        recent = tuple(cache_file.Unproven(one.keys, one.revision) for one in contents.recent)
+        cached = cache_file.Cached(*fields, recent, contents.is_service, is_untried)
+        if self._path is not None:
+            if is_untried:
+                cached = cache_file.keep_good_values(self._path, cached, cache_file.Unproven(good.keys, good.revision))
+            if not cached.has_same_content(self._written):
+                cache_file.save(self._path, cached)
+            self._written = cached
         if self._secrets is not None:
-            self._secrets.save(
-                cache_file.CachedWithSecrets(
-                    *fields, secrets_prefix=secrets.prefix, secrets=secrets.texts, versions=secrets.versions
-                )
-            )
-        self._written, self.is_provisional = cached, is_provisional
+            whole = cache_file.CachedWithSecrets(
+                *fields, tuple(map(_with_secrets, contents.recent)), contents.is_service, is_untried,
+                secrets_prefix=secrets.prefix, secrets=secrets.texts, versions=secrets.versions,
+            )  # fmt: skip
+            if is_untried:
+                whole = cache_file.keep_good_values(self._secrets.path, whole, _with_secrets(good))
+            self._secrets.save(whole)
 
     def note_read(self, error: errors.TiercastError | None) -> None:
         """Keep no secrets from the coordinator's rejection of the token until the next successful read."""
@@ -59,3 +82,7 @@ class Caches:
             self._secrets.is_revoked = False
         elif self._secrets is not None and isinstance(error, errors.UnauthenticatedError | errors.NotAllowedError):
             self._secrets.revoke()
+
+
+def _with_secrets(snapshot: sources.Snapshot) -> cache_file.Unproven:
+    return cache_file.Unproven(snapshot.keys, snapshot.revision, snapshot.secrets.texts, snapshot.secrets.versions)

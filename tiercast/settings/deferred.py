@@ -8,11 +8,8 @@ import os
 import threading
 from typing import TypeVar
 
-import msgspec
-
 from tiercast.api import readers
-from tiercast.connection.portable import runtimes
-from tiercast.settings import cache_file, live, models, reports, sources
+from tiercast.settings import caches, live, models, reports, sources
 
 _M = TypeVar("_M")
 
@@ -27,11 +24,12 @@ class DeferredSettings(live.Settings[_M]):
     ) -> None:
         super().__init__(source, source, converter, cache, program)
         self._lock = threading.RLock()
-        self._saved: live.Converted[_M] | None = None
+        self.loaded: caches.Contents | None = None
+        """What `begin` has found in the cache."""
         self._confirmed: live.Converted[_M] | None = None
         self._rejected: live.Converted[_M] | None = None
         self._reason = self._postponed = self._failure = ""
-        self._has_failed = False
+        self._has_failed = self._is_rotating = False
         self.ready_timeout_s = 0.0
         """How long the program may take to become ready with new settings, if that is limited."""
 
@@ -41,34 +39,18 @@ class DeferredSettings(live.Settings[_M]):
 
     @property
     def latest(self) -> live.Converted[_M]:
-        """The latest snapshot that the converter has accepted. It is `saved` if no other has been read yet."""
+        """The latest snapshot that the converter has accepted. It is from the cache if no other has been read yet."""
         return self._read_state()
 
-    @property
-    def saved(self) -> live.Converted[_M] | None:
-        """The last argument of `save`, or else what `begin` has found in the cache."""
-        return self._saved
-
-    @property
-    def is_saved_provisional(self) -> bool:
-        return self._saved is not None and self._caches.is_provisional
-
-    def load_previous(self) -> tuple[live.Converted[_M], float] | None:
-        """Return the settings that preceded `saved` in the cache, with the Unix time until which they count."""
-        if self._saved is not None and (previous := self._caches.previous) is not None:
-            snapshot = msgspec.structs.replace(self._saved.snapshot, keys=previous.keys, revision=previous.revision)
-            with contextlib.suppress(models.InvalidSettingsError):
-                return live.Converted(self._convert(snapshot), snapshot), previous.until
+    def convert(self, snapshot: sources.Snapshot) -> live.Converted[_M] | None:
+        """Return the settings of any snapshot, or None if it is invalid."""
+        with contextlib.suppress(models.InvalidSettingsError):
+            return self._to_converted(snapshot)
         return None
 
-    def save(
-        self, good: live.Converted[_M], *, is_provisional: bool = False, previous: cache_file.Previous | None = None
-    ) -> None:
-        """Make a snapshot `saved`, and write it to the cache if there is one. `is_provisional` records that the
-        snapshot has not proved to work yet.
-        """
-        self._caches.save(good.snapshot, is_provisional=is_provisional, previous=previous)
-        self._saved = good
+    def save(self, contents: caches.Contents) -> None:
+        """Write the caches, if there are any."""
+        self._caches.save(contents)
 
     def confirm(self, running: live.Converted[_M] | None) -> None:
         """Report that the program runs with a snapshot, or with none. This ends a rejection of the same settings."""
@@ -78,11 +60,15 @@ class DeferredSettings(live.Settings[_M]):
                 self._rejected = None
         self._report()
 
-    def reject(self, failed: live.Converted[_M], reason: str, *, is_last: bool = False) -> None:
+    def reject(
+        self, failed: live.Converted[_M], reason: str, *, is_last: bool = False, is_rotating: bool = False
+    ) -> None:
         """Report that the program fails with a snapshot, until other settings arrive. With `is_last`, the program is
-        not started again, and the rejection outlasts this process.
+        not started again, and the rejection outlasts this process. With `is_rotating`, the program has yet to try the
+        snapshot's secrets.
         """
         with self._lock:
+            self._is_rotating = is_rotating
             self._rejected, self._reason, self._has_failed = failed, reason, is_last
             if is_last or _are_equal(failed, self._confirmed):
                 self._confirmed = None
@@ -117,9 +103,9 @@ class DeferredSettings(live.Settings[_M]):
         else:
             self._process.get().reporter.update()
 
-    async def _load_cache(self, runtime: runtimes.Runtime) -> None:
-        await super()._load_cache(runtime)
-        self._saved = self._state
+    def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
+        self.loaded = contents
+        return super()._take_cache(contents)
 
     def _on_valid(self, new: live.Converted[_M]) -> None:
         pass
@@ -138,7 +124,8 @@ class DeferredSettings(live.Settings[_M]):
             if not confirmed and (prefix := new.snapshot.secrets.prefix):  # a wait for a secret must outlast a restart
                 status = status._replace(secrets=readers.SecretsInUse(prefix=prefix, state=""))
             if self._rejected is not None:
-                status = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
+                rejected = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
+                status = rejected._replace(secrets=status.secrets) if self._is_rotating else rejected
             elif self._confirmed is not new:
                 status = status._replace(postponed=self._postponed, ready_timeout_s=self.ready_timeout_s)
             self._in_use = status._replace(restarts=True)
@@ -146,3 +133,13 @@ class DeferredSettings(live.Settings[_M]):
 
 def _are_equal(one: live.Converted[_M] | None, other: live.Converted[_M] | None) -> bool:
     return one is not None and other is not None and one.settings == other.settings
+
+
+class OneOffSettings(live.Settings[_M]):
+    """The settings of a program that nobody watches, so that they never count as good."""
+
+    def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
+        return self._to_converted(contents.last_read) if contents.last_read else super()._take_cache(contents)
+
+    def _on_valid(self, new: live.Converted[_M]) -> None:
+        self._caches.save(caches.Contents(new.snapshot, is_provisional=True), is_untried=True)

@@ -341,7 +341,7 @@ class Settings(closable.Closable, Generic[_M]):
         callbacks.when_ended(outcome, acknowledge)
 
     def _on_valid(self, new: Converted[_M]) -> None:
-        self._caches.save(new.snapshot, is_provisional=False)
+        self._caches.save(caches.Contents(new.snapshot))
 
     def _on_current(self, new: Converted[_M]) -> None:
         self._in_use = self._status_of(new.snapshot)
@@ -403,11 +403,18 @@ class Settings(closable.Closable, Generic[_M]):
             _LOG.warning("cannot read %s: %s; %s", self.prefix, error.message, consequence)
 
     async def _load_cache(self, runtime: runtimes.Runtime) -> None:
-        if (snapshot := await self._caches.load(runtime)) is not None:
+        if (contents := await self._caches.load(runtime)) is not None:
             try:
-                self._state = Converted(self._convert(snapshot), snapshot)
+                self._state = self._take_cache(contents)
             except models.InvalidSettingsError as error:
                 _LOG.warning("cannot use the cache %s: %s", self._caches.loaded_from, error.message)
+
+    def _take_cache(self, contents: caches.Contents) -> Converted[_M]:
+        """Return the settings with which the program has run last."""
+        return self._to_converted((*contents.recent, contents.good)[0])
+
+    def _to_converted(self, snapshot: sources.Snapshot) -> Converted[_M]:
+        return Converted(self._convert(snapshot), snapshot)
 
 
 def _listed(names: list[str]) -> str:

@@ -1,8 +1,9 @@
 """Decides with which settings a program starts, and when it has accepted or rejected them. The module is pure.
 
 The `process` role and `kv exec --restart` share this state machine. A start takes the first of these values that has
-not failed: the newest ones, those that a change has replaced before they could be saved, and the saved ones. If all of
-them have failed, the cause lies elsewhere, and the next start takes the newest values again.
+not failed: the newest ones, those with which the program has run too briefly to save them, and the saved ones. Earlier
+keys are first tried with the newest secrets, and the newest keys with earlier secrets. If all of these have failed, the
+cause lies elsewhere, and the next start takes the newest values again.
 
 Invariants:
 
@@ -12,12 +13,14 @@ Invariants:
   fail too. From then on, and after a clean exit, a rejection needs a run of older values that outlasts the failure.
 - Values are withdrawn once newer values return anything that they have changed to its earlier good value. They are not
   saved, and no start takes them, unless they become the newest values again.
-- Rejected values are tried again after growing delays, because the failure may have had another cause.
+- Rejected values are tried again after growing delays, because the failure may have had another cause. A rotation
+  does not bring that attempt forward, unless the program rejects the new secrets with its earlier keys.
 """
 
 import enum
+import itertools
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -81,18 +84,37 @@ class Previous(NamedTuple, Generic[V]):
     until: float
 
 
+class SetAside(NamedTuple, Generic[V]):
+    """The latest values, whose keys were rejected before their secrets were rotated."""
+
+    values: V
+    reason: str
+    until: float
+
+
 class Fallback(Generic[V]):
     """The settings of one program under one release. All times are seconds of a monotonic clock.
 
-    After each call, the caller stores `saved` with `is_saved_stable` and `previous`, and reports `in_use`, `suspicion`
-    and `rejection`.
+    After each call, the caller stores `saved` with `is_saved_stable`, `previous` and `recent`, and reports `in_use`,
+    `suspicion`, `rejection` and `set_aside`.
     """
 
-    def __init__(self, saved: V | None, ready_timeout_s: float = math.inf, *, is_saved_stable: bool = True) -> None:
+    def __init__(
+        self,
+        saved: V | None,
+        ready_timeout_s: float = math.inf,
+        *,
+        is_saved_stable: bool = True,
+        recent: Sequence[V] = (),
+        combine: Callable[[V, V], V] = lambda keys, _: keys,
+    ) -> None:
+        """`combine` returns the keys of its first argument with the secrets of the second."""
         self.saved = saved
         self.previous: Previous[V] | None = None
         """The caller sets what it has stored before it passes the first values."""
         self.newest: V | None = None
+        self.set_aside: SetAside[V] | None = None
+        """While this is set, `newest` has its secrets together with the keys that work."""
         self.running: V | None = None
         """The values of the current run, or None between two runs."""
         self.in_use: V | None = None
@@ -104,7 +126,7 @@ class Fallback(Generic[V]):
         self.ready_timeout_s = ready_timeout_s
         self.is_saved_stable = saved is not None and is_saved_stable
         """False if the values were saved only because there were no others."""
-        self._replaced: V | None = None
+        self._replaced, self._combine = list(recent), combine
         self._failed: list[Mapping[str, str]] = []
         self._started_at = self._ready_at = self._retry_at = self._first_change_at = self._settled_at = math.inf
         self._is_stable = self._is_run_withdrawn = self._have_all_failed = self._has_newest_failed = False
@@ -114,6 +136,16 @@ class Fallback(Generic[V]):
     def can_start(self) -> bool:
         """Whether there are any values."""
         return bool(self._candidates())
+
+    @property
+    def recent(self) -> list[V]:
+        """The last values with which the program has worked since `saved`, newest first. There are two at most, because
+        the first may yet turn out to be wrong.
+        """
+        is_working = self.running is not None and _same(self.running, self.in_use) and not self._is_run_withdrawn
+        first = [self.running] if self.running is not None and is_working and not self._is_stable else []
+        found = [*first, *(one for one in self._replaced if not (first and _same(one, self.running)))]
+        return list(itertools.takewhile(lambda one: not _same(one, self.saved), found))[:2]
 
     @property
     def suspicion(self) -> str:
@@ -164,10 +196,26 @@ class Fallback(Generic[V]):
     @property
     def due_at(self) -> float:
         """The next time, apart from `restart_at`, at which `advance` has something to do. It may be infinite."""
-        return min(self._abandon_at(), self._proof_at(), math.inf if self._is_stable else self._stable_at())
+        stable_at = math.inf if self._is_stable else self._stable_at()
+        return min(
+            self._abandon_at(), self._proof_at(), stable_at, self.set_aside.until if self.set_aside else math.inf
+        )
 
-    def on_values(self, values: V, now: float, delay_s: float = 0.0) -> None:
-        """Record the newest values. A restart that they need is due `delay_s` after they have settled."""
+    def on_values(self, values: V, now: float, delay_s: float = 0.0, rejection: str = "") -> None:
+        """Record the latest values. A restart that they need is due `delay_s` after they have settled. `rejection` says
+        why another replica has rejected the values before these.
+        """
+        aside, reason = self.set_aside, self.rejection or rejection
+        if aside is None and reason and self.newest is not None and not _same(values, self.newest):
+            aside = SetAside(self.newest, reason, self._retry_at if self._retry_at < math.inf else now + RETRIES_S[0])
+        self.set_aside = None
+        if aside is not None and self._has_same_keys(aside.values, values):
+            working = self.newest if aside.values is not self.newest else self.running or self._choose()
+            if working is not None and not self._has_same_keys(working, values):
+                self.set_aside, values = aside._replace(values=values), self._combine(working, values)
+        self._set_newest(values, now, delay_s)
+
+    def _set_newest(self, values: V, now: float, delay_s: float = 0.0) -> None:
         if not _same(values, self.newest):
             self._failed, self._retries = [], 0
             self._have_all_failed = self._has_newest_failed = False
@@ -207,6 +255,8 @@ class Fallback(Generic[V]):
 
     def advance(self, now: float) -> Step | None:
         """Take note of the time for which the program has run, and return the step that is due."""
+        if self.set_aside is not None and (now >= self.set_aside.until or self.rejection):
+            self._try_keys_again(now)
         if now >= self._proof_at():
             self._conclude(now)
         if now >= self._stable_at():
@@ -218,8 +268,8 @@ class Fallback(Generic[V]):
     def on_stop(self, now: float) -> None:
         """End a run that the caller has stopped on purpose."""
         self.advance(now)
-        if self.is_ready and _same(self.running, self.in_use) and not self._is_run_withdrawn:
-            self._replaced = self.running
+        if self.running and self.is_ready and _same(self.running, self.in_use) and not self._is_run_withdrawn:
+            self._replaced = [self.running]
         self._end_run()
 
     def on_finished(self, now: float) -> None:
@@ -249,15 +299,29 @@ class Fallback(Generic[V]):
             if can_fall_back and not is_clean:
                 self._reject(now)
         self._failed.append(failed.variables)
-        if _same(failed, self._replaced):
-            self._replaced = None
+        self._replaced = [one for one in self._replaced if not _same(failed, one)]
+        if self.set_aside is not None and self.rejection:  # a new password can belong to a new user name
+            self._try_keys_again(now)
         if any(values.variables not in self._failed for values in self._candidates()):
             return Verdict.TRY_OTHERS
         self._failed, self.rejection, self._retry_at, self._have_all_failed = [], "", math.inf, True
         return Verdict.ALL_FAILED
 
     def _candidates(self) -> list[V]:
-        return [values for values in (self.newest, self._replaced, self.saved) if values is not None]
+        earlier = [values for values in (*self._replaced, self.saved) if values is not None]
+        if (newest := self.newest) is None:
+            return earlier
+        with_earlier_keys = [self._combine(values, newest) for values in earlier]
+        return [newest, *with_earlier_keys, *(self._combine(newest, values) for values in earlier[:1]), *earlier]
+
+    def _has_same_keys(self, one: V, other: V) -> bool:
+        return _same(self._combine(one, other), other)
+
+    def _try_keys_again(self, now: float) -> None:
+        assert self.set_aside is not None
+        values, failed, self.set_aside = self.set_aside.values, self._failed, None
+        self._set_newest(values, now)
+        self._failed = failed
 
     def _choose(self) -> V:
         candidates = self._candidates()
@@ -291,22 +355,36 @@ class Fallback(Generic[V]):
 
     def _withdraw_change(self, values: V, now: float) -> None:
         """Forget the values whose change `values` take back, whatever else has been written since."""
-        previous = self.previous
-        if previous is not None and now < previous.until and _takes_back(values, self.saved, previous.values):
-            self.saved, self.is_saved_stable, self.previous = previous.values, True, None
-        if any(_takes_back(values, self.running, good) for good in (self._replaced, self.saved)):
+        if self.previous is not None and now < self.previous.until and self.saved is not None:
+            left = self._undo(values, self.saved, self.previous.values)
+            if not _same(left, self.saved):
+                is_whole = self._has_same_keys(left, self.previous.values)
+                self.saved, self.is_saved_stable, self.previous = left, True, None if is_whole else self.previous
+        earlier = [one for one in (*self._replaced, self.saved) if one is not None]
+        if any(_takes_back(values, self.running, good) for good in earlier):
             self._is_run_withdrawn = True
-        if _takes_back(values, self._replaced, self.saved):
-            self._replaced = None
+        for index in reversed(range(len(self._replaced))):
+            for good in earlier[index + 1 :]:
+                earlier[index] = self._undo(values, earlier[index], good)
+        self._replaced = [one for one in earlier[: len(self._replaced)] if not _same(one, self.saved)]
+
+    def _undo(self, newer: V, changed: V, good: V) -> V:
+        """Return what is left of `changed`, if `newer` takes back the change of its keys or of its secrets."""
+        keys = good if _takes_back(newer, self._combine(changed, good), good) else changed
+        secrets = good if _takes_back(newer, self._combine(good, changed), good) else changed
+        return self._combine(keys, secrets)
 
     def _mark_stable(self, now: float) -> None:
         self._is_stable, self._have_all_failed = True, False
         if self.running is None or self._is_run_withdrawn:
             return
-        good = (self._replaced, self.saved if self.is_saved_stable else None)
+        good = (*self._replaced, self.saved if self.is_saved_stable else None)
         if (before := next((one for one in good if one and not _same(one, self.running)), None)) is not None:
-            self.previous = Previous(before, now + PREVIOUS_S)
-        self.saved, self.is_saved_stable, self._replaced = self.running, True, None
+            if self.previous is not None and now < self.previous.until and self._has_same_keys(before, self.running):
+                self.previous = self.previous._replace(values=self._combine(self.previous.values, before))
+            else:
+                self.previous = Previous(before, now + PREVIOUS_S)
+        self.saved, self.is_saved_stable, self._replaced = self.running, True, []
 
     def _clear_failure(self) -> None:
         self.failure, self.rejection, self._retry_at = None, "", math.inf

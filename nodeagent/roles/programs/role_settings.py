@@ -116,11 +116,14 @@ class RoleSettings:
         self._feed = settings_feed.Feed(self._context, first.params.settings or "")
         self._overriding = frozenset(first.environment())
         self._stored = saved_settings.load(self._directory, first.identity, self._feed.prefix)
-        saved, is_stable = None, self._stored is not None and not self._stored.is_provisional
+        saved, recent, is_stable = None, [], self._stored is not None and not self._stored.is_provisional
         if self._stored is not None:
             with contextlib.suppress(errors.UsageError):
                 saved = self._to_values(settings_feed.Snapshot(self._stored.keys, self._stored.revision))
-        self._fallback = settings_fallback.Fallback(saved, is_saved_stable=is_stable)
+                recent = [
+                    self._to_values(settings_feed.Snapshot(one.keys, one.revision)) for one in self._stored.recent
+                ]
+        self._fallback = settings_fallback.Fallback(saved, is_saved_stable=is_stable, recent=recent)
         if self._stored is not None and (previous := self._stored.previous) is not None:
             with contextlib.suppress(errors.UsageError):
                 values = self._to_values(settings_feed.Snapshot(previous.keys, previous.revision))
@@ -372,8 +375,9 @@ class RoleSettings:
         previous = before and cache_file.Previous(
             before.values.keys, before.until + self._wall_offset_s(), before.values.snapshot.revision
         )
+        recent = tuple(cache_file.Unproven(one.keys, one.snapshot.revision) for one in self._fallback.recent)
         new = values and cache_file.Cached(
-            self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous
+            self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous, recent
         )
         if new is None or self._is_withdrawn or new.has_same_content(self._stored):
             self._save_problem = ""

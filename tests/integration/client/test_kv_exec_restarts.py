@@ -23,20 +23,22 @@ COMMAND = """if True:
     from tiercast_cli.keys.settings import program_runs
     from tiercast_core.settings import settings_fallback
     from tiercast.common import limits
-    from tiercast.settings import reports
+    from tiercast.settings import reports, sources
     if os.isatty(0):
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = settings_fallback.MARGIN_S = 0.05
     program_runs.RECHECK_S = 0.05
     program_runs.random.uniform = max
     limits.PROBATION_S = float(os.environ.get("PROBATION_S", 3600))
-    reports.EXIT_S = 60
+    reports.EXIT_S, sources.SECRETS_S = 60, 0.1
     main.main()
 """
 SERVER = """echo $URL
 case $URL in good*) touch ready-$URL;; hangs) ;; *) until [ -e crash ]; do sleep 0.05; done; exit 9;; esac
 exec sleep 600"""
 READY = ("--ready", "sh -c 'test -e ready-$URL'")
+OUTAGE = {"TIERCAST_SERVER": "https://127.0.0.1:1"}
+LOGIN = ("sh", "-c", "echo $URL $PASSWORD; [ $URL != wrong ] && exec sleep 600")
 
 
 @pytest.fixture(scope="module")
@@ -56,14 +58,14 @@ class Till:
         self.revisions.append(self.client.put(f"{self.folder}url", url))
         return self.revisions[-1]
 
-    def start(self, *options, program=("sh", "-c", SERVER), stdin=subprocess.DEVNULL, **variables):
+    def start(self, *options, program=("sh", "-c", SERVER), stdin=subprocess.DEVNULL, mode=("--restart",), **variables):
         system = self.system
         login = {
             "TIERCAST_SERVER": system.url,
             "TIERCAST_CA": str(system.ca),
             "TIERCAST_TOKEN": system.world.token.text,
         }
-        words = ["kv", "exec", self.folder, "--env-prefix=", "--restart", *options, "--", *program]
+        words = ["kv", "exec", self.folder, "--env-prefix=", *mode, *options, "--", *program]
         process = subprocess.Popen(
             [sys.executable, "-c", COMMAND, *words], env=os.environ | login | variables, cwd=self.directory, text=True,
             stdin=stdin, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True,
@@ -90,6 +92,9 @@ class Till:
         found = []
         conditions.until(check, lambda: f"the report has {fields}, not {found}")
         return found[0]
+
+    def rotate(self, password):
+        self.system.request(base.Verb.SECRET_PUT, secrets.Put(name=f"{self.folder}password", value=password.encode()))
 
     def cached(self):
         return json.loads((self.directory / "cache").read_text())["keys"]["url"]
@@ -254,13 +259,64 @@ def test_a_program_that_fails_with_all_values_ends_the_command_with_its_exit_cod
 
 def test_a_program_starts_during_an_outage_with_its_cached_secret(till):
     till.put("good")
-    till.system.request(base.Verb.SECRET_PUT, secrets.Put(name=f"{till.folder}password", value=b"correct horse"))
+    till.rotate("correct horse")
     options = ("--secrets", till.folder, "--cache", "cache", "--secret-cache", "secrets")
-    for outage in ({}, {"TIERCAST_SERVER": "https://127.0.0.1:1"}):
+    for outage in ({}, OUTAGE):
         process = till.start(*options, program=("printenv", "URL", "PASSWORD"), **outage)
         assert (process.stdout.read(), process.wait()) == ("good\ncorrect horse\n", 0)
     assert (till.directory / "secrets").stat().st_mode & 0o777 == 0o600
     assert "horse" not in (till.directory / "cache").read_text()
+
+
+def test_a_rotation_does_not_retry_rejected_keys_and_outlasts_a_power_cut(till):
+    good, options = till.put("good"), ("--secrets", till.folder, "--secret-cache", "cache")
+    till.rotate("one")
+    process = till.start(*options, program=LOGIN)
+    till.await_report(state="current")
+    wrong = till.put("wrong")
+    assert read_lines(process, 4) == ["good one", "wrong one", "wrong one", "good one"]
+    till.await_report(state="rejected", revision=good)
+    till.rotate("two")
+    assert read_lines(process, 1) == ["good two"]
+    conditions.until(
+        lambda: not till.system.request(base.Verb.SECRET_STATUS, secrets.Query())["programs"]["unconfirmed"]
+    )
+    till.await_report(state="rejected", revision=good, rejected=wrong)
+    process.kill()
+    assert read_lines(till.start(*options, program=LOGIN, **OUTAGE), 1) == ["good two"]
+
+
+def test_after_a_power_cut_a_service_returns_to_the_values_that_it_ran_last(till):
+    till.put("good")
+    process = till.start("--cache", "cache", program=LOGIN)
+    till.await_report(state="current")
+    till.await_report(state="current", revision=till.put("cheaper"))
+    process.kill()
+    till.put("wrong")
+    assert read_lines(till.start("--cache", "cache", program=LOGIN), 3) == ["wrong", "wrong", "cheaper"]
+
+
+def test_a_batch_job_that_fails_is_not_repeated_with_earlier_values(till):
+    for url, code in (("one", 0), ("two", 1), ("three", 1)):
+        till.put(url)
+        process = till.start("--cache", "cache", program=("sh", "-c", f"echo $URL; sleep 0.5; exit {code}"))
+        assert (process.stdout.read(), process.wait()) == (f"{url}\n", code)
+
+
+@pytest.mark.parametrize("has_secrets", [False, True])
+def test_a_one_off_command_keeps_the_good_values_and_saves_its_own_beside_them(till, has_secrets):
+    options = ("--secrets", till.folder, "--secret-cache", "cache") if has_secrets else ("--cache", "cache")
+
+    def run(mode=(), **variables):
+        return till.start(*options, program=("printenv", "URL"), mode=mode, **variables).stdout.read().strip()
+
+    for url in ("first", "second"):
+        till.put(url)
+        assert (run(), till.cached()) == (url, url)
+    till.put("good")
+    assert run(["--restart"]) == "good"
+    till.put("wrong")
+    assert (run(), till.cached(), run(**OUTAGE), run(["--restart"], **OUTAGE)) == ("wrong", "good", "wrong", "good")
 
 
 WORKER = """if True:

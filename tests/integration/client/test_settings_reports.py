@@ -22,7 +22,7 @@ from tests.support import conditions, direct_world, installation
 from tiercast import aio, errors, transport
 from tiercast.api import base, people, readers, secrets
 from tiercast.connection.portable import runtimes
-from tiercast.settings import deferred, live, models, reports, sources
+from tiercast.settings import caches, deferred, live, models, reports, sources
 from tiercast_cli.console import exits
 from tiercast_core.settings import settings_variables
 from tiercast_core.trust import tokens
@@ -666,10 +666,10 @@ def test_deferred_settings_save_only_on_request(client, folder, tmp_path):
     with deferring(client, folder, cache) as settings:
         good = settings.latest
         change_size(client, settings, 2)
-        assert (settings.saved, cache.exists()) == (None, False)
-        settings.save(good, is_provisional=True)
+        assert (settings.loaded, cache.exists()) == (None, False)
+        settings.save(caches.Contents(good.snapshot, is_provisional=True))
     for is_provisional in (True, False):
         with deferring(client, folder, cache) as settings:
-            assert (settings.saved, settings.latest.settings) == (good, Pool(2))
-            assert settings.is_saved_provisional == is_provisional
-            settings.save(good)
+            assert settings.loaded == caches.Contents(good.snapshot, is_provisional)
+            assert settings.latest.settings == Pool(2)
+            settings.save(caches.Contents(good.snapshot))

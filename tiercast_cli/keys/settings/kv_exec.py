@@ -24,7 +24,7 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 from tiercast_cli.console import options, session
 from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
-from tiercast_cli.keys.settings import program_runs, program_turns, site_text
+from tiercast_cli.keys.settings import program_runs, program_turns, program_values, site_text
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
@@ -133,14 +133,10 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         hint = "omit --local, or let a role give the program its secrets"
         raise errors.UsageError("--secrets cannot be used with --local, because secrets are not published", hint=hint)
     if restarts is None:
-        source.send_report = None
+        _run_once(source, variables, cache, words)
     settings = deferred.DeferredSettings(source, variables, cache, pathlib.Path(words[0]).name)
     with kv_programs.printing_client_log(console, "warning: "), settings:
         runtimes.run(settings.begin(runtimes.BLOCKING))
-        if restarts is None:
-            settings.save(latest := settings.latest)
-            program_runs.warn_of_overrides(console, latest.settings)
-            _replace_process(words, program_runs.build_environment(console, latest.settings))
         runner = program_runs.Runner(console, words, settings, restarts, turns)
         code = runner.run()
     if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
@@ -148,6 +144,17 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         reports.after_last_reports(source, is_sent.set)
         is_sent.wait()
     return code
+
+
+def _run_once(
+    source: sources.Source, variables: settings_variables.Converter, cache: pathlib.Path | None, words: Sequence[str]
+) -> NoReturn:
+    console, source.send_report = session.current(), None
+    settings = deferred.OneOffSettings(source, source, variables, cache, pathlib.Path(words[0]).name)
+    with kv_programs.printing_client_log(console, "warning: "), settings:
+        runtimes.run(settings.begin(runtimes.BLOCKING))
+    program_runs.warn_of_overrides(console, settings.current)
+    _replace_process(words, program_values.build_environment(console, settings.current))
 
 
 def _choose_converter(

@@ -1,10 +1,9 @@
 """Runs the program of `kv exec --restart`, and carries out what `settings_fallback` decides about its values.
 
-Invariant: without a readiness check, the first run and a run that exits with code 0 are never repeated.
+Invariant: without a readiness check, a run is repeated only if it has failed, and the program is known to be a service.
 """
 
 import math
-import os
 import random
 import signal
 import subprocess
@@ -14,11 +13,11 @@ from typing import NamedTuple
 
 from tiercast import errors
 from tiercast.common import limits, wording
-from tiercast.settings import cache_file, deferred, live
+from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
-from tiercast_cli.keys.settings import program_turns
-from tiercast_core.settings import settings_fallback, settings_turns
+from tiercast_cli.keys.settings import program_turns, program_values
+from tiercast_core.settings import settings_fallback
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
 READY_TIMEOUT_S = 60.0
@@ -32,8 +31,6 @@ _NEXT_ATTEMPTS = {
     settings_fallback.Verdict.TRY_OTHERS: "trying other settings",
 }
 
-_Converted = live.Converted[dict[str, str]]
-
 
 class Options(NamedTuple):
     ready: Sequence[str] = ()
@@ -44,22 +41,6 @@ class Options(NamedTuple):
     spread_s: float = 0.0
     turns: str = ""
     """The name of the replica set, if the replicas take turns."""
-
-
-class _Values(NamedTuple):
-    variables: Mapping[str, str]
-    """The program's whole environment, so that the change of an overridden key causes no restart."""
-    converted: _Converted
-    digest: str
-
-    @property
-    def keys(self) -> dict[str, str | None]:
-        return self.converted.snapshot.keys
-
-
-def build_environment(console: session.Session, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return a program's environment, in which an inherited variable wins."""
-    return {**{name: os.fsdecode(text.encode()) for name, text in variables.items()}, **console.environment}
 
 
 def warn_of_overrides(console: session.Session, variables: Mapping[str, str]) -> None:
@@ -76,18 +57,15 @@ class Runner:
         words: Sequence[str],
         settings: deferred.DeferredSettings[dict[str, str]],
         options: Options,
-        turns: program_turns.Turns[_Values] | None = None,
+        turns: program_turns.Turns[program_values.Values] | None = None,
     ) -> None:
         self._console, self._words, self._settings, self._options = console, words, settings, options
-        # Without a readiness check, an empty cache takes the first values immediately.
-        saved = settings.saved or (None if options.ready else settings.latest)
-        is_proven = settings.saved is not None and not settings.is_saved_provisional
-        self._fallback = settings_fallback.Fallback(
-            saved and self._to_values(saved), options.ready_timeout_s, is_saved_stable=is_proven
-        )
-        if (previous := settings.load_previous()) is not None:
-            until = previous[1] - console.clock.wall() + time.monotonic()
-            self._fallback.previous = settings_fallback.Previous(self._to_values(previous[0]), until)
+        self._values = program_values.Keeper(console, settings)
+        self._fallback = self._values.load_fallback(options.ready_timeout_s, has_check=bool(options.ready))
+        self._latest: program_values.Values | None = None
+        self._is_service = settings.loaded is not None and settings.loaded.is_service
+        """Whether the program is known to keep running, unlike a batch job, which must not run twice."""
+        self._has_ended = False
         self._turns = turns
         if turns is not None:
             turns.attach(self._fallback, settings.reporter)
@@ -123,6 +101,7 @@ class Runner:
                 command.stop_timeout_s = self._options.stop_timeout_s
             self._starts, self._started_at, self._check_failure = self._starts + 1, time.monotonic(), ""
             self._check_at, self._relapses, self._misses = self._started_at + STARTUP_S, [], 0
+            self._has_ended = False
             if (step := self._supervise(command, received)) is None:
                 return self._on_exit(command, received)
             if step is settings_fallback.Step.ABANDON:
@@ -203,6 +182,8 @@ class Runner:
         if _is_requested_exit(command, received, code):
             return kv_programs.exit_code(command.wait())
         self._take_latest()
+        has_lasted = self._is_service or self._starts > 1 or now - self._started_at >= limits.PROBATION_S
+        self._is_service, self._has_ended = bool(code) and has_lasted, True
         if not (code or self._options.ready):
             fallback.on_finished(now)
             self._report()
@@ -211,14 +192,15 @@ class Runner:
         assert failed is not None
         reason = f"the program exited with code {code} after {run_s:.1f} s"
         verdict = fallback.on_failure(reason, now, is_clean=not code)
-        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready or self._starts > 1 else None
+        next_attempt = _NEXT_ATTEMPTS.get(verdict) if self._options.ready or self._is_service else None
         is_soon_after_restart = self._starts > 1 and run_s < limits.PROBATION_S
         is_suspect = verdict is not settings_fallback.Verdict.UNRELATED or is_soon_after_restart
         has_rejected = is_suspect and not next_attempt
         self.has_failed = has_rejected or bool(code and not next_attempt)
         if has_rejected:
-            if earlier is not None and fallback.newest is not None and fallback.newest.variables != failed.variables:
-                failed, reason = fallback.newest, f"{earlier.reason}, and fails with older settings too"
+            if earlier is not None and self._latest is not None and self._latest.variables != failed.variables:
+                failed, reason = self._latest, f"{earlier.reason}, and fails with older settings too"
+            self._values.save(fallback, is_service=self._is_service)
             self._settings.reject(failed.converted, reason, is_last=True)
         else:
             self._report()
@@ -249,7 +231,7 @@ class Runner:
             self._fallback.ready_timeout_s *= 2
             self._console.message(f"warning: {message}; trying the latest settings with twice the --ready-timeout")
 
-    def _announce_restart(self, running: _Values) -> None:
+    def _announce_restart(self, running: program_values.Values) -> None:
         assert self._fallback.newest is not None
         names = sorted({name for name, _ in self._fallback.newest.variables.items() ^ running.variables.items()})
         cause = "to try the rejected values of" if self._fallback.rejection else "for a change of"
@@ -259,21 +241,18 @@ class Runner:
         detail = self._check_failure and f", because the check {self._check_failure}"
         return f"the program was not ready after {self._fallback.ready_timeout_s:g} s{detail}"
 
-    def _describe_failure(self, values: _Values, reason: str) -> str:
+    def _describe_failure(self, values: program_values.Values, reason: str) -> str:
         place = f"revision {values.converted.snapshot.revision} of the settings in {self._settings.prefix}"
         return wording.escape_line_breaks(f"with {place}, {reason}")
 
-    def _to_values(self, converted: _Converted) -> _Values:
-        digest = settings_turns.compute_digest(converted.snapshot.keys, converted.snapshot.secrets.state)
-        return _Values(build_environment(self._console, converted.settings), converted, digest)
-
     def _take_latest(self) -> None:
-        latest, known = self._settings.latest, self._fallback.newest
+        latest, known = self._settings.latest, self._latest
         if known is None or known.converted is not latest:
             if known is None or known.converted.settings != latest.settings:
                 warn_of_overrides(self._console, latest.settings)
             delay_s = random.uniform(0.0, self._options.spread_s)  # noqa: S311 no secret depends on it
-            self._fallback.on_values(self._to_values(latest), time.monotonic(), delay_s)
+            self._latest, rejection = self._values.build(latest), self._turns.rejection if self._turns else ""
+            self._fallback.on_values(self._latest, time.monotonic(), delay_s, rejection)
 
     def _report(self) -> None:
         """Pass on what the state machine has decided since the last call."""
@@ -283,7 +262,11 @@ class Runner:
         self._observe_outage(is_serving=fallback.is_ready)
         if self._turns is not None:
             postponed, rejection = self._turns.postponed, rejection or self._turns.rejection
+        is_service = self._is_service or (not self._has_ended and fallback.in_use is not None)
         state = (
+            is_service,
+            fallback.recent,
+            fallback.set_aside,
             fallback.saved,
             fallback.is_saved_stable,
             fallback.in_use,
@@ -295,15 +278,13 @@ class Runner:
         if state == self._reported:
             return
         self._reported = state
-        if fallback.saved is not None:
-            before, offset_s = fallback.previous, self._console.clock.wall() - time.monotonic()
-            previous = before and cache_file.Previous(
-                before.values.keys, before.until + offset_s, before.values.converted.snapshot.revision
-            )
-            settings.save(fallback.saved.converted, is_provisional=not fallback.is_saved_stable, previous=previous)
+        self._values.save(fallback, is_service=is_service)
         settings.postpone(postponed)
         settings.confirm(fallback.in_use and fallback.in_use.converted)
-        if rejection and fallback.newest is not None:
+        if (aside := fallback.set_aside) is not None:
+            is_rotating = fallback.in_use is not fallback.newest and not rejection
+            settings.reject(aside.values.converted, aside.reason, is_rotating=is_rotating)
+        elif rejection and fallback.newest is not None:
             settings.reject(fallback.newest.converted, rejection)
         else:
             settings.withdraw_rejection()

@@ -246,3 +246,93 @@ def test_return_after_a_day_is_an_ordinary_change():
     fallback = after_saving_new()
     fallback.on_values(OLD, 170 + settings_fallback.PREVIOUS_S)
     assert fallback.saved == NEW
+
+
+def test_values_on_probation_are_recent_until_they_fail_or_are_withdrawn():
+    fallback = after_change()
+    fallback.start(100)
+    assert fallback.recent == []
+    fallback.on_ready(110)
+    fallback.on_values(THIRD, 120)
+    fallback.on_stop(121)
+    run(fallback, 121)
+    assert fallback.recent == [THIRD, NEW]
+    fallback.on_failure("exited", 135)
+    assert fallback.recent == [NEW]
+    fallback.on_values(OLD, 136)
+    assert fallback.recent == []
+
+
+def test_recent_values_that_were_withdrawn_during_a_power_cut_never_return():
+    fallback = settings_fallback.Fallback(OLD, recent=[NEW])
+    assert fallback.start(0) == NEW
+    fallback.on_values(OLD, 1)
+    fallback.on_stop(2)
+    assert values_after_failures(fallback, 2) == {"usb0", "usb2"}
+
+
+def login(user, password):
+    return Values({"USER": user, "PASSWORD": password}, 0, {"user": user})
+
+
+def after_login():
+    """Return a state machine whose program runs with the user ada and the password 1."""
+    fallback = settings_fallback.Fallback(
+        login("ada", "1"), combine=lambda keys, secrets: login(keys.variables["USER"], secrets.variables["PASSWORD"])
+    )
+    fallback.on_values(fallback.saved, 0)
+    run(fallback, 0)
+    return fallback
+
+
+def starts_after(fallback, values, now, works, rejection=""):
+    """Write values, and return the user and the password of each start, until one is among those that work."""
+    fallback.on_values(values, now, rejection=rejection)
+    assert fallback.advance(now + 1) is Step.RESTART
+    fallback.on_stop(now + 1)
+    starts = []
+    while starts.append("".join(fallback.start(now + 1).variables.values())) or starts[-1] not in works:
+        assert fallback.on_failure("exited", now + 1) is not Verdict.ALL_FAILED
+    fallback.on_ready(now + 1)
+    return starts
+
+
+def test_rotation_keeps_the_working_keys_and_does_not_retry_rejected_ones():
+    fallback, works = after_login(), {"ada1", "ada2", "ada3"}
+    assert starts_after(fallback, login("typo", "1"), 100, works) == ["typo1", "typo1", "ada1"]
+    assert starts_after(fallback, login("typo", "2"), 110, works) == ["ada2"]
+    assert starts_after(fallback, login("typo", "3"), 120, works) == ["ada3"]
+    assert fallback.set_aside == (login("typo", "3"), "exited", 401)
+    assert (fallback.advance(400), fallback.saved) == (None, login("ada", "3"))
+    fallback.advance(401)
+    assert starts_after(fallback, login("typo", "3"), 401, works)[-1] == "ada3"
+    assert (fallback.set_aside, fallback.rejection) == (None, "exited")
+
+
+def test_rotation_reaches_a_replica_whose_keys_another_one_has_rejected():
+    fallback = after_login()
+    fallback.on_values(login("typo", "1"), 100)
+    assert starts_after(fallback, login("typo", "2"), 110, {"ada2"}, "another has rejected it") == ["ada2"]
+    fallback.on_values(login("ada", "2"), 120)
+    assert (fallback.set_aside, fallback.advance(1000)) == (None, None)
+
+
+def test_rejected_user_is_tried_with_a_password_that_fails_for_the_earlier_user():
+    fallback, works = after_login(), {"ada1", "bob2"}
+    starts_after(fallback, login("bob", "1"), 100, works)
+    assert starts_after(fallback, login("bob", "2"), 110, works) == ["ada2", "ada2", "bob2"]
+    assert (fallback.in_use, fallback.set_aside, fallback.rejection) == (login("bob", "2"), None, "")
+
+
+def test_wrong_keys_do_not_undo_a_rotation_and_a_wrong_secret_does_not_undo_new_keys():
+    assert starts_after(after_login(), login("typo", "2"), 100, {"ada1", "ada2"})[-1] == "ada2"
+    assert starts_after(after_login(), login("bob", "2"), 100, {"ada1", "bob1"})[-1] == "bob1"
+
+
+def test_withdrawn_keys_go_back_without_the_rotation_that_has_followed_them():
+    fallback = after_login()
+    for now, values in ((100, login("bob", "1")), (200, login("bob", "2"))):
+        starts_after(fallback, values, now, {"bob1", "bob2"})
+        fallback.advance(now + 70)
+    fallback.on_values(login("ada", "2"), 300)
+    assert fallback.saved == login("ada", "2")
