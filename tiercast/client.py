@@ -232,7 +232,7 @@ class Client:
         """
         return runtimes.run(operations.status(self._api, application=application))
 
-    def apply(
+    def apply(  # noqa: PLR0913 independent keywords
         self,
         *paths: str | os.PathLike[str],
         message: str = "",
@@ -241,6 +241,7 @@ class Client:
         steps: int | None = None,
         application: str | None = None,
         allow_removals: int | None = None,
+        overwrite: bool = False,
     ) -> base.Applied:
         """Apply the document in these files without asking for confirmation. Use `wait` to follow the rollout.
 
@@ -248,7 +249,9 @@ class Client:
         would wait for an offline server or cannot be undone, this method raises `RefusedError`. If you pass
         `steps`, the migration always starts, and pauses after that number of steps. With `application`, only that
         application's section is taken from the files. `allow_removals` confirms the removal of up to that many
-        servers and roles, which is required to remove a site, a stateful role or most of the programs.
+        servers and roles, which is required to remove a site, a stateful role or most of the programs. Unless you pass
+        `overwrite`, the method raises `ConflictError` if the files would undo the change of another account, or replace
+        its prepared revision.
         """
         return runtimes.run(
             operations.apply(
@@ -260,6 +263,7 @@ class Client:
                 steps=steps,
                 application=application,
                 allow_removals=allow_removals,
+                overwrite=overwrite,
             )
         )
 

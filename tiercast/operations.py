@@ -156,6 +156,7 @@ async def apply(  # noqa: PLR0913 the keywords of `Client.apply`
     steps: int | None = None,
     application: str | None = None,
     allow_removals: int | None = None,
+    overwrite: bool = False,
 ) -> base.Applied:
     source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
     stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
@@ -165,6 +166,8 @@ async def apply(  # noqa: PLR0913 the keywords of `Client.apply`
         request["stages"] = stages
     if allow_removals is not None:
         request["allow_removals"] = allow_removals
+    if overwrite:
+        request["overwrite"] = True
     if steps is not None:
         return (await api.submit(path, request | {"steps": steps})).as_(base.Applied)
     try:

@@ -45,6 +45,7 @@ _ABOUT_QUERY = {
         "Return only results for roles that are based on these templates, given as comma-separated names or patterns."
     ),
     "allow_removals": "The maximum number of servers and roles that the change may remove.",
+    "overwrite": "Allow the document to undo the change of another account, or to replace its prepared revision.",
     "all": "Include the join tokens that can no longer be used.",
     "on": "Read the log on this server instead of the role's current server.",
     "tail": "The number of most recent lines to return.",

@@ -60,11 +60,12 @@ ACTIONS = frozenset({"pause", "resume", "retry", "abort"})
 
 _CHANGE = OPTIONS | {"message", "dry_run"}
 _REVISION = _CHANGE | {"if_revision", "if_generation", "allow_removals"}
+_APPLY = _REVISION | {"source", "if_digest", "if_base_digest", "overwrite"}
 
 OPERATIONS: Mapping[base.Verb, Rule] = {
     _V.VALIDATE: Rule(Subject.APPLICATION, "application", {"files", "source"}),
     _V.PLAN: Rule(Subject.APPLICATION, "application", OPTIONS | {"source", "full", "rollback"}),
-    _V.APPLY: Rule(Subject.APPLICATION, "application", _REVISION | {"source", "if_digest", "if_base_digest"}),
+    _V.APPLY: Rule(Subject.APPLICATION, "application", _APPLY),
     _V.ROLLBACK: Rule(Subject.APPLICATION, "application", _REVISION - {"stages_default"} | {"to", "withdraw_staged"}),
     _V.STEER: Rule(Subject.RELEASE, "application", {"action", "revision", "any_kind", "now", "dry_run"}),
     _V.LOG: Rule(Subject.ROLES, "role", {"on", "tail", "since", "previous", "after", "follow", "wait_s"}),

@@ -88,6 +88,12 @@ class State(msgspec.Struct, frozen=True):
         return entry.version if entry is not None and entry.version < self.version else self.version
 
     @property
+    def merely_prepared(self) -> objects.Record | None:
+        """The prepared revision of the whole system, unless it carries a staged release."""
+        is_staged = any(latest.staged for latest in self.tracks.values())
+        return None if self.prepared is None or is_staged else self.prepared.record
+
+    @property
     def version(self) -> names.Version:
         return self.content.version
 
@@ -247,8 +253,8 @@ def delete_withdrawn_revisions(
     """Delete the prepared revisions that were withdrawn. Return the store operations and the resulting state. Call
     this function when revision `new` is issued.
 
-    Only revisions newer than `active` are deleted. An aborted revision is kept, because servers may have run it. So
-    are the `staged` revisions of other applications.
+    Only revisions newer than `active` are deleted. Those with a history entry are kept, because they were aborted or
+    replaced. So are the `staged` revisions of other applications.
     """
     retained = {new, *staged, *(rollout.version.revision for rollout in after.rollouts.values())}
     return _remove_revisions(

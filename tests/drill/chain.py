@@ -201,6 +201,8 @@ class Chain:
 
     def apply(self, *options, wait="20s", token=""):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
+        if self.signs_token and self.offers("apply", "--overwrite"):  # the team and the operator share this file
+            options = (*options, "--overwrite")
         return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options, token=token)
 
     def _document(self):

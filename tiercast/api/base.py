@@ -123,6 +123,14 @@ class Plan(api_stages.Options, frozen=True, forbid_unknown_fields=True):
     """
 
 
+class Overwrite(msgspec.Struct, frozen=True):
+    """A change of another account that a document would undo, or a prepared revision that it would replace."""
+
+    author: str
+    message: str
+    is_prepared: bool = False
+
+
 class Planned(msgspec.Struct, frozen=True):
     """The response to a plan request. `text` describes the change for people, and `plan` has the same content as
     structured data.
@@ -151,9 +159,11 @@ class Planned(msgspec.Struct, frozen=True):
     """The applications that the change concerns, or nothing for the whole system."""
     parts: tuple["Planned", ...] = ()
     """The plan of each release, if the change starts several."""
+    overwrites: tuple[Overwrite, ...] = ()
+    """The work of other accounts because of which an apply needs `overwrite`."""
 
 
-@api_stages.with_options()
+@api_stages.with_options(..., "overwrite")
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     source: Source
     if_revision: int = 0
@@ -184,6 +194,8 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Take only this application's section from `source`, and leave the rest of the active document as it is. Revisions
     that have changed only other applications then satisfy `if_revision`.
     """
+    overwrite: bool = False
+    """Allow the document to undo the change of another account, or to replace its prepared revision."""
 
 
 # A rollback ignores the document's stages and maintenance window. Its default `keep` comes from the changes that it

@@ -164,6 +164,7 @@ class Route(msgspec.Struct, frozen=True):
 
 _EVERYWHERE = ("syntax", "usage", "unauthenticated", "not_allowed", "busy", "no_quorum", "no_coordinator",
             "needs_recovery", "timed_out", "internal")  # fmt: skip
+_APPLY_QUERY = ("name", "message", "dry_run", "if_revision", "allow_removals", "overwrite")
 _OF_CHANGE = ("conflict", "precondition", "refused", "reused_key", "not_found")
 _OF_PROVIDER = ("not_found", "unreachable", "protocol")
 _V = base.Verb
@@ -187,7 +188,7 @@ ROUTES = (
           base.Apply, base.Applied, "releases.rollout.submit:apply",
           "Apply a document as the new active revision. Returns 202 with the location of the rollout, or 200 if "
           "nothing changes.",
-          mutates=True, body=Body.DOCUMENT, query=("name", "message", "dry_run", "if_revision", "allow_removals"),
+          mutates=True, body=Body.DOCUMENT, query=_APPLY_QUERY,
           success=202, codes=_OF_CHANGE),
     Route(_V.ROLLBACK, "POST", CFG + "/rollback", _ADMINISTRATOR,
           base.Rollback, base.Applied, "releases.rollout.submit:rollback",
@@ -584,7 +585,7 @@ ROUTES = (
           base.Apply, prepare.Prepared, "releases.rollout.submit:prepare",
           "Prepare a revision: send a document to every reachable server, which checks the document "
           "but does not run it yet.",
-          mutates=True, body=Body.DOCUMENT, query=("name", "message", "dry_run", "if_revision", "allow_removals"),
+          mutates=True, body=Body.DOCUMENT, query=_APPLY_QUERY,
           codes=_OF_CHANGE),
     Route(_V.WITHDRAW, "POST", CFG + "/withdraw", _ADMINISTRATOR,
           prepare.Withdraw, prepare.Withdrawn, "releases.rollout.steering:withdraw",

@@ -220,6 +220,12 @@ allow_removals = click.option(
         "stateful role or most of the programs (TIERCAST_ALLOW_REMOVALS)."
     ),
 )
+overwrite = click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Allow the change to undo the change of another account, or to replace its prepared revision. --yes does not "
+    "confirm that.",
+)
 message = click.option(
     "-m", "--message", default="", help="Record this text in the history as the reason for the change."
 )

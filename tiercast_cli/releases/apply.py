@@ -49,6 +49,7 @@ _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--
 @options.timeout
 @options.if_revision
 @options.allow_removals
+@options.overwrite
 @in_steps.options
 @options.message
 @options.yes

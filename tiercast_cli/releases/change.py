@@ -72,6 +72,7 @@ class ChangeSubmitter:
         self._client = client
         self._choice = choice
         self._whole = whole
+        self._planned = planned
         self._confirm_s = 0.0
         self._leaves_waiting = self._is_urgent = False
         self._began: float | None = None
@@ -91,6 +92,7 @@ class ChangeSubmitter:
         """Send a change request, wait for its rollout, and return the command's exit code. `done` is called as soon
         as the coordinator has accepted the request.
         """
+        request = self._with_overwrite(request, named)
         try:
             answer = self.send(path, request, named)
         except errors.TiercastError as refused:
@@ -104,6 +106,15 @@ class ChangeSubmitter:
         finally:
             if not self._choice.dry_run:
                 self._console.save_addresses()
+
+    def _with_overwrite(self, request: dict[str, Any], named: sources.DocumentRef) -> dict[str, Any]:
+        """Let a request overwrite the work of other accounts if the user has agreed to that, or need not agree."""
+        choice, planned = self._choice, self._planned
+        if planned is None and choice.edits_active:
+            planned = self._plan(named, rollout_options.extract_from_request(request))
+        was_asked = not (choice.yes or choice.dry_run)
+        is_agreed = planned and planned.overwrites and (was_asked or not choice.unconfirmed_overwrites(planned))
+        return request | {"overwrite": True} if choice.overwrite or is_agreed else request
 
     def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
@@ -280,7 +291,7 @@ class ChangeSubmitter:
 
     def prepare(self, request: dict[str, Any], named: sources.DocumentRef) -> int:
         """Distribute the revision, and wait until the servers have checked it."""
-        ask = self._console.build_post(f"{api_client.CFG}/prepare", request)
+        ask = self._console.build_post(f"{api_client.CFG}/prepare", self._with_overwrite(request, named))
         answer = self._send_with_retries(ask, named)
         report = answer.as_(api_prepare.Prepared)
         if report.plan_text and (self._choice.dry_run or self._choice.yes):

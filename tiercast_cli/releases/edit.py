@@ -33,6 +33,7 @@ _MUST_WAIT = (
 @options.wait
 @options.timeout
 @options.allow_removals
+@options.overwrite
 @options.message
 @options.yes
 @options.system

@@ -7,6 +7,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import base, forecast, forecast_text
+from tiercast.common import wording
 from tiercast.connection import api_client
 from tiercast_cli.console import rollout_wait, session, sources
 from tiercast_cli.console.output import findings, plan_text
@@ -28,11 +29,16 @@ class ChangeOptions(msgspec.Struct, frozen=True, kw_only=True):
     form: str
     step: int | None = None
     strand: tuple[str, ...] = ()
+    overwrite: bool = False
     edits_active: bool = False
     """Whether the command has built the document from the active one, so that it undoes nothing by accident."""
 
     def without_needless_warnings(self, text: str) -> str:
-        return re.sub(r"(?m)^warning undoes: .*\n?", "", text) if self.edits_active else text
+        return re.sub(r"(?m)^warning (undoes|overwrite): .*\n?", "", text) if self.edits_active else text
+
+    def unconfirmed_overwrites(self, planned: base.Planned) -> list[base.Overwrite]:
+        """Return the work of other accounts that the user must agree to overwrite."""
+        return [one for one in planned.overwrites if not self.overwrite and (one.is_prepared or not self.edits_active)]
 
     @property
     def removal_limit(self) -> int:
@@ -97,7 +103,20 @@ def confirm_plan(
         removal_guard.check(effects.removals, choice.removal_limit)
         if effects.renames:
             action += f", and rename {renames.describe_inferred(effects.renames)}"
-    return confirm_action(console, action, planned.forecast)
+    return _confirm_overwrites(console, choice.unconfirmed_overwrites(planned)) and confirm_action(
+        console, action, planned.forecast
+    )
+
+
+def _confirm_overwrites(console: session.Session, found: list[base.Overwrite]) -> bool:
+    for one in found:
+        console.message(one.message)
+    if found and not console.confirmed(
+        f"overwrite the work of {wording.listing(sorted({one.author for one in found}))}?"
+    ):
+        console.message("nothing was changed")
+        return False
+    return True
 
 
 def confirm_action(console: session.Session, action: str, predicted: forecast.Forecast | None) -> bool:

@@ -2,7 +2,7 @@
 
 import { CFG, get, send } from "./api.js";
 import { banner, buttons, card, field, heading, select, textInput, trouble } from "./components.js";
-import { agreed } from "./confirm.js";
+import { agreed, overwriteAgreed } from "./confirm.js";
 import { planDetails } from "./difference.js";
 import { busy, h, show, toRollout } from "./dom.js";
 import { Draft, conflictWarning, forget } from "./draft.js";
@@ -117,10 +117,11 @@ function planning(draft, who, conflict) {
 
   async function submit(verb) {
     const own = planned;
-    const confirmation = verb === "apply" ? await agreed(own) : {};
+    const overwrite = await overwriteAgreed(own);
+    const confirmation = overwrite && (verb === "apply" ? await agreed(own) : {});
     if (!confirmation || planned !== own) return;
     const body = {
-      source: { files: draft.files() }, message: message.value, ...(verb === "apply" ? options.values() : {}), ...confirmation,
+      source: { files: draft.files() }, message: message.value, ...(verb === "apply" ? options.values() : {}), ...confirmation, ...overwrite,
       if_revision: draft.version[1], if_digest: own.digest, if_base_digest: own.base_digest,
     };
     idempotencyKey ||= crypto.randomUUID();

@@ -30,6 +30,14 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   return gone ? { ...fields, allow_removals: number } : fields;
 }
 
+// Asks whether a plan may overwrite the work of other accounts. Resolves like `agreed`.
+export async function overwriteAgreed({ overwrites = [] }) {
+  if (!overwrites.length) return {};
+  const authors = listing([...new Set(overwrites.map(({ author }) => author))]);
+  const question = `This overwrites the work of ${authors}: ${overwrites.map(({ message }) => message).join("; ")}.`;
+  return (await confirmed(question, "Overwrite", "overwrite")) ? { overwrite: true } : null;
+}
+
 // Resolves to the typed text, or to "" if the user cancels. `fits` decides whether the text may be submitted.
 function dialog(what, label, input, fits, button, kind) {
   return new Promise((answer) => {

@@ -1,8 +1,8 @@
-"""Adds a warning to a plan if the new document would undo the changes of recent revisions.
+"""Finds the changes of recent revisions that a new document would undo.
 
 The check goes backwards from the active revision. It stops at the first revision whose changes are all present in
 the new document, unless that revision kept the files of its parent, as a secret rotation or an upgrade does. If several
-revisions changed a setting and the document resets that setting, the warning names the newest of those revisions.
+revisions changed a setting and the document resets that setting, the result names the newest of those revisions.
 
 Each application has its own search, because a file can be current in one section and outdated in another. That search
 stops only at a revision that has edited the application's section.
@@ -19,11 +19,11 @@ from coordinator.request import context, release_names, rollout_history, tracks
 from tiercast.common import wording
 from tiercast_core import names
 from tiercast_core.document import applications, release_labels
-from tiercast_core.document.changes import diff, renames, transition, undone
+from tiercast_core.document.changes import diff, renames, undone
 from tiercast_core.document.reading import application_sections
 
-LOOKED_AT = 5  # each further revision is one more document to read
-PASSED = 20  # rotations and upgrades that the search looks past, in addition
+LOOKED_AT = 5  # revisions whose values the document only replaces; each further one is one more document to read
+PASSED = 20  # rotations, upgrades and undone revisions that the search looks past, in addition
 NAMED = 3
 RULE = "undoes"
 KEPT_BYTES = 1024 * 1024  # of a narrowed document; a change of that size is dominated by other work
@@ -39,27 +39,27 @@ class _NarrowedDocuments:
         self.bodies: Mapping[names.Digest, bytes] = {}
 
 
-async def warnings(
+async def describe(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None = None
-) -> tuple[transition.RuleWarning, ...]:
-    """Return one warning for each recent revision whose changes the new document would partly or wholly undo.
+) -> Mapping[int, str]:
+    """Return a sentence for each recent revision whose changes the new document would partly or wholly undo.
     `difference` shows which roles the new document renames.
     """
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
-        return ()  # an upgrade or its rollback starts from the active document, never from an outdated copy
+        return {}  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest, document.texts)
-    return await plan.compute_cached(ctx, RULE, inputs, functools.partial(_warnings, ctx, document, difference))
+    return await plan.compute_cached(ctx, RULE, inputs, functools.partial(_describe, ctx, document, difference))
 
 
-async def _warnings(
+async def _describe(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
-) -> tuple[transition.RuleWarning, ...]:
+) -> Mapping[int, str]:
     found: dict[int, tuple[undone.Place, ...]] = {}
     for application in await _edited_applications(ctx, document) or ("",):
         searched = await _find_undone_changes(ctx, document, application)
         found |= {number: one.undone for number, one in searched.items() if one.undone}
     roles = renames.merge_renames(difference).roles if found and difference else ()
-    renamed, result = set(map(renames.former_name, roles)), []
+    renamed, result = set(map(renames.former_name, roles)), {}
     lost = ctx.state.document.templates.keys() - document.document.templates.keys()
     omitted = lost & await declared_templates(document.texts) if found and lost else set()
     for number, places in sorted(found.items(), reverse=True):
@@ -78,8 +78,8 @@ async def _warnings(
             omitted,
             has_new_template,
         ):
-            result.append(_build_warning(ctx, number, confirmed))
-    return tuple(result)
+            result[number] = _describe_revision(ctx, number, confirmed)
+    return result
 
 
 async def declared_templates(texts: kept_source.Texts) -> frozenset[str]:
@@ -145,7 +145,7 @@ async def _find_undone_changes(
             break
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.run_in_thread_if_large(larger, _add_revision, by_revision, number, bodies)
-        if len(by_revision) == LOOKED_AT or not (
+        if sum(not one.undone for one in by_revision.values()) == LOOKED_AT or not (
             number in by_revision or await _has_same_files_as_parent(ctx, number, parent, application)
         ):
             break
@@ -171,7 +171,8 @@ def _add_revision(
     before, after, active, target = bodies
     changes = undone.find_undone_paths(before, after, active, target)
     replaced = [place for newer in by_revision.values() for place in newer.replaced]
-    if not changes.undone and not changes.replaced and not undone.change_touches_paths(before, after, replaced):
+    around = [place[: max(2, len(place) - 1)] for newer in by_revision.values() for place in newer.undone]
+    if not (changes.undone or changes.replaced or undone.change_touches_paths(before, after, (*replaced, *around))):
         return by_revision
     restored = undone.paths_reset_to_older(before, active, target, replaced) if replaced else frozenset()
     return {newer: _mark_undone(known, restored) for newer, known in by_revision.items()} | {number: changes}
@@ -184,9 +185,7 @@ def _mark_undone(known: undone.UndonePaths, restored: frozenset[undone.Place]) -
     )
 
 
-def _build_warning(
-    ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]
-) -> transition.RuleWarning:
+def _describe_revision(ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]) -> str:
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.format_path, places), NAMED)
@@ -194,4 +193,4 @@ def _build_warning(
     subject = f"the change of revision {name} by {record.author}{suffix}"
     if record.author == context.COORDINATOR:  # its message is a failure's cause, or describes a migration's step
         subject = f"the automatic change of revision {name}"
-    return transition.RuleWarning(RULE, f"{subject} would be undone: {listed}")
+    return f"{subject} would be undone: {listed}"

@@ -22,12 +22,13 @@ from coordinator.releases.revisions import (
 )
 from coordinator.releases.revisions import plan as planning
 from coordinator.releases.rollout.actions import engine
-from coordinator.releases.rollout.planning import guards, policy_inputs, staged_renames, strategy
+from coordinator.releases.rollout.planning import guards, overwrites, policy_inputs, staged_renames, strategy
 from coordinator.releases.rollout.rules import policy
 from coordinator.releases.rollout.rules.policy import Kind
 from coordinator.releases.rollout.tracks import overtaking, pins, precedence, request, routing
 from coordinator.request import context, rollout_history
 from coordinator.state import migrations, rollout_record
+from tiercast.api import base
 from tiercast.common import wording
 from tiercast_core.document import references
 from tiercast_core.document.changes import transition
@@ -61,6 +62,7 @@ async def propose(
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored, is_repair=change.repairs_now)
     rule_warnings = frozenset(change_plan.warnings)
     stopped_renames = await _stopped_renames(ctx, course, change_plan)
+    change_plan, overwritten = await _add_overwrite_warnings(ctx, caller, change, document, change_plan)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
     change_plan = await _add_key_warnings(ctx, caller, document, change_plan)
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
@@ -101,6 +103,7 @@ async def propose(
         request_warnings=tuple(one for one in change_plan.warnings if one not in rule_warnings),
         overlaps_staged=await overtaking.rollback_overlaps_staged(ctx, change, requested),
         stopped_renames=stopped_renames,
+        overwritten=overwritten,
     )
 
 
@@ -208,6 +211,27 @@ async def _add_key_warnings(
     return msgspec.structs.replace(plan, warnings=(*plan.warnings, *warnings)) if warnings else plan
 
 
+async def _add_overwrite_warnings(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    document: document_source.Prepared,
+    plan: transition.Plan,
+) -> tuple[transition.Plan, tuple[base.Overwrite, ...]]:
+    """Add the warnings about the earlier work that a change undoes or replaces, and return that of other accounts."""
+    is_changed, named = plan.verdict != "unchanged", change.source.revision
+    if not (is_changed or (document.has_new_source and not change.prepare_only)):
+        return plan, ()
+    goes_back = change.is_rollback or (named and not rollout_history.was_never_active(ctx, named))
+    changes = await undone.describe(ctx, document, plan.difference) if is_changed and not goes_back else {}
+    found = overwrites.find(ctx, caller, change, changes)
+    warnings = (
+        *(transition.RuleWarning(undone.RULE, one) for one in changes.values()),
+        *overwrites.prepared_warnings(found),
+    )
+    return msgspec.structs.replace(plan, warnings=(*plan.warnings, *warnings)), found
+
+
 async def _add_context_warnings(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
@@ -233,10 +257,7 @@ async def _add_context_warnings(
         )
         warnings += (transition.RuleWarning("replace", message),)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
-        warnings += (
-            *await undone.warnings(ctx, document, change_plan.difference),
-            *await receiver_warnings.for_document(ctx, document.document),
-        )
+        warnings += tuple(await receiver_warnings.for_document(ctx, document.document))
     warnings += tuple(transition.RuleWarning(renames.RULE, staged_renames.warning(one)) for one in stopped_renames)
     if not (change.is_rollback or change.application):
         warnings += tuple(await redundancy_warnings.for_document(document))

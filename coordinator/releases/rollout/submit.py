@@ -19,6 +19,7 @@ from coordinator.releases.rollout.planning import (
     conditions,
     followers,
     guards,
+    overwrites,
     shared_holds,
     shared_windows,
     team_limits,
@@ -172,6 +173,11 @@ async def _parts(
     """Return the releases of a change. A change with `--replace` is never rejected for the sake of a staged joint
     release, so it withdraws a release that it cannot pass.
     """
+    if (prepared := ctx.state.merely_prepared) and (
+        change.source.revision == prepared.revision
+        or await _pinned_digest(ctx, caller, change, document) == prepared.digest
+    ):
+        change = msgspec.structs.replace(change, has_prepared_document=True)
     parts = await repairs.adapt_parts(ctx, caller, change, document, await routing.parts(ctx, caller, change, document))
     for part in (one for one in parts if one.change.spares_joint_release):
         try:
@@ -262,6 +268,7 @@ async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Appl
     await planning.yield_if_large(proposal.document)
     built = await starting.build_transaction(ctx, proposal)
     response = await starting.response_with_plan(ctx, proposal, built)
+    overwrites.check(proposal)  # last, so that `--overwrite` is never suggested for a change that is rejected anyway
     if part.only_ends_rollout:  # the next part supersedes the track's last rollout
         response = msgspec.structs.replace(response, rollout="", only_ends_rollout=True)
     return await _commit_unless_dry_run(built.txn, part.change, response)
@@ -404,7 +411,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     team_limits.check_proposal(ctx, proposal)
-    rejections = guards.run_as_warnings(ctx, proposal)
+    rejections = (*guards.run_as_warnings(ctx, proposal), *overwrites.plan_warnings(proposal))
     warnings = (*change_plan.warnings, *rejections)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
@@ -433,6 +440,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         left_out=content.left_out,
         forecast=predicted,
         applications=change.applications,
+        overwrites=overwrites.unconfirmed(proposal),
     )
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)

@@ -85,6 +85,28 @@ async def test_a_plan_shows_findings_at_their_lines_and_is_applied_to_the_base_t
         assert sent["source"]["files"] == [{"name": "two-sites.yaml", "text": "schema: tiercast/1\na: 1\nb: 2\nc: 3\n"}]
 
 
+async def test_overwriting_the_work_of_another_account_needs_an_answer_of_its_own(chromium):
+    mic = browser.Mic()
+    undone = base.Overwrite("bob", "the change of revision 42 by bob would be undone: roles.till")
+    mic.answers[base.Verb.PLAN] = msgspec.structs.replace(mic.answers[base.Verb.PLAN], overwrites=(undone,))
+    async with chromium.opened(mic) as person:
+        await person.login()
+        page, dialog = person.page, person.page.get_by_role("dialog")
+        for label, verb in (("Prepare", base.Verb.PREPARE), ("Apply", base.Verb.APPLY)):
+            await person.go("change")
+            await page.get_by_role("button", name="Plan").click()
+            await page.get_by_role("button", name=label).click()
+            await expect(dialog).to_contain_text(undone.message)
+            await dialog.get_by_role("button", name="Cancel").click()
+            await expect(dialog).to_have_count(0)
+            assert verb not in [call[0] for call in mic.calls]
+            await page.get_by_role("button", name=label).click()
+            await dialog.get_by_role("textbox").fill("overwrite")
+            await page.keyboard.press("Enter")
+            assert (await person.sent(verb))["overwrite"] is True
+            await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
+
+
 async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revision(chromium):
     mic = browser.Mic()
     async with chromium.opened(mic) as person:

@@ -132,7 +132,7 @@ OPTIONS = {
     "--skip-frozen": (True,),
     "--now": (True,),
     "--replace": (True,),
-    **_all(STEP, "--wait --stage-time --prepare --prepared --withdraw --allow-removals --server"),
+    **_all(STEP, "--wait --stage-time --prepare --prepared --withdraw --allow-removals --overwrite --server"),
     **_all(DISPLAY, "--timeout --message --yes --dry-run --context --output --help --help-all"),
     **_all("it rejects a written document, and the chain has one", "--add-coordinators --remove-coordinators"),
     **_all(UNUSED, "--draft --if-revision --step --strand --to"),

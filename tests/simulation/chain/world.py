@@ -109,6 +109,8 @@ class World:
             return Result(8, "", "the machine is off")
         names = naming.current(self.document)
         words = [naming.translate(str(word), names) for word in words]
+        if self.team_token and words[0] == "apply":  # the operator and the team share one file, which is never outdated
+            words.append("--overwrite")
         line = shlex.join(words)
         self.tell(f"{'team' if token else machine.name}$ tiercast {line}")
         process = self.start(words, machine, given=given.encode(), token=token)

@@ -37,6 +37,7 @@ _Changes = dict[tuple[str, ...], object]
 @click.option("--schema", "file", metavar="FILE", help="Check every write against this JSON Schema.")
 @click.option("--no-schema", is_flag=True, help="Remove the schema.")
 @rollout_options.unstaged
+@options.overwrite
 @options.change
 @printing.output_option("table", "json", "yaml")
 def configure(prefix: str, file: str | None, *, history: bool | None, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
@@ -53,7 +54,9 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
         raise errors.UsageError("the prefix of a schema must end with a slash", hint=f"write {prefix}/")
     schema = None if file is None else kv_schema_file.read(file)
     rollout = rollout_options.pop_request_fields(given | {"stages": ""})
-    choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.ChangeOptions)
+    choice = msgspec.convert(
+        {**given, "if_revision": None, "allow_removals": None, "edits_active": True}, review.ChangeOptions
+    )
     review.require_terminal_or_yes(console, choice)
     client = console.client()
     active, document = documents.read_active(client)

@@ -13,7 +13,8 @@ from coordinator.state import records, rollout_record
 from coordinator.state import state as mic_state
 from tiercast_core import names
 from tiercast_core.document.changes import diff
-from tiercast_core.propagation.protocol import effective
+from tiercast_core.propagation import convergence
+from tiercast_core.propagation.protocol import effective, objects
 
 APPLICATION_REVISIONS = 4  # of each application stay in the history, however often the others change
 _ENDED_BADLY = frozenset({rollout_record.State.STOPPED, rollout_record.State.ABORTED})
@@ -81,6 +82,24 @@ def with_outcome(
             has_passed = record.activated and item.version.revision != record.own_revision
             outcome_of = record.first_version.revision if has_passed else 0
             yield msgspec.structs.replace(item, overtaken=outcome, outcome_of=outcome_of)
+
+
+def of_replaced_revision(rollout: names.RolloutId, prepared: objects.Record) -> records.Rollout:
+    """Return the entry of a prepared revision that another one has replaced before any server ran it."""
+    return records.Rollout(
+        rollout,
+        names.Version(prepared.generation, prepared.revision),
+        prepared.digest,
+        prepared.issued,
+        roles=0,
+        sites=0,
+        asked=0,
+        author=prepared.author,
+        state=convergence.RolloutState.ABORTED,
+        overtaken=convergence.RolloutState.ABORTED,
+        implies_keep=False,
+        is_replaced=True,
+    )
 
 
 def superseded(

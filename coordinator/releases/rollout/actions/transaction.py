@@ -384,6 +384,7 @@ class Transaction:
         self._update(records={**self.state.records, record.revision: record})
         self._differences[record.revision] = revision.difference
         self._documents[record.digest] = document
+        self._keep_replaced_revision(record.revision)
         staged = [one.version.revision for one in write_back.other_tracks_staged_rollouts(ctx)]
         forgotten, self.state = state.delete_withdrawn_revisions(
             self.state, self.state.version.revision, record.revision, staged
@@ -404,6 +405,16 @@ class Transaction:
                 keys.document(record.revision), msgspec.msgpack.encode(document.texts)
             )
         return signed, summary
+
+    def _keep_replaced_revision(self, new: int) -> None:
+        """If the revision `new` replaces a prepared one, keep that in the history like an aborted release."""
+        prepared = self.ctx.root.state.merely_prepared
+        if prepared is None or prepared.revision == new:
+            return
+        version = names.Version(prepared.generation, prepared.revision)
+        if all(one.version != version for one in self.state.rollouts.values()):
+            rollout = strategy.new_rollout_id(self.ctx, prepared.revision)
+            self.add_to_history(history_entries.of_replaced_revision(rollout, prepared))
 
     def _history_entry(self, rollout: names.RolloutId, version: names.Version, digest: names.Digest) -> records.Rollout:
         expanded = self.state.expanded

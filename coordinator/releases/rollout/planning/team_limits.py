@@ -139,8 +139,8 @@ async def check_transaction(
     if not _is_own_track(ctx, team):
         raise deploy_rules.refusal(team.applications, "it acts on a joint release")
     whole, documents = ctx.root.state, tuple(documents)
-    if documents and whole.prepared and not any(latest.staged for latest in whole.tracks.values()):
-        cause = f"it would withdraw revision {whole.prepared.record.revision}, which an administrator has prepared"
+    if documents and (prepared := whole.merely_prepared):
+        cause = f"it would withdraw revision {prepared.revision}, which an administrator has prepared"
         hint = "it waits until an administrator runs `tiercast apply --prepared` or `tiercast apply --withdraw`"
         raise deploy_rules.refusal(team.applications, cause, hint)
     for record in await platform_waits.foreign_releases(ctx):

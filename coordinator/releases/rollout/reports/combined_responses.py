@@ -37,6 +37,7 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
         forecast=combine_forecasts([one.forecast for one in parts]),
         applications=tuple(sorted({name for one in parts for name in one.applications})),
         parts=tuple(parts),
+        overwrites=tuple(dict.fromkeys(found for one in parts for found in one.overwrites)),
     )
 
 

@@ -35,6 +35,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     if_base_digest: str = ""
     dry_run: bool = False
     allow_removals: int = removal_guard.UNSAID
+    overwrite: bool = False
     steps: int = 0
     """How many migration steps to run. 0 rejects a change that needs a migration, -1 runs all steps, and a
     positive number pauses the migration after that many steps.
@@ -65,6 +66,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """If a whole document brings no change, its applications on which no part of the request acts."""
     spares_joint_release: bool = False
     """Whether `routing` has taken `--replace` out of the options, so that a staged joint release continues."""
+    has_prepared_document: bool = False
+    """Whether the whole document of the request is that of the prepared revision."""
     is_repair: bool = False
     """Whether `--urgent` makes the change in one step although it moves the store; see `repairs`."""
 
@@ -143,6 +146,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change is a rollback that could not pass the staged rollout even with `--urgent`."""
     stopped_renames: tuple[str, ...] = ()
     """The staged renames that the change would stop, as `staged_renames.conflicts` describes them."""
+    overwritten: tuple[base.Overwrite, ...] = ()
+    """The work of other accounts that the change would undo or replace."""
 
     @property
     def amends_staged(self) -> bool:
