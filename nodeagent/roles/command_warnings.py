@@ -58,7 +58,7 @@ def for_command(place: Place, words: Sequence[str], directory: str) -> Iterator[
             yield from _check_shell_syntax((*place, index), word, operators=not names & _COMPARING)
     if " " in program and "/" not in program:
         split = f"write each argument as a separate list item: [{', '.join(program.split())}]"
-        yield role.Doubt((*place, 0), f"the program name {program!r} contains a space", split)
+        yield role.Doubt((*place, 0), f"the program name {program!r} contains a space", split, rejects_change=True)
     if "/" in program and program[0] not in "/{~$" and not directory:
         message = f"{program} is a relative path, so it is looked up in the role's state directory on the server"
         hint = "use an absolute path, or {files}/NAME for one of the role's own files"

@@ -113,9 +113,16 @@ class Findings:
     def warn(self, rule: str, path: Path, message: str, hint: str = "") -> None:
         self.add(Finding(rule, "warning", path, message, hint))
 
-    def error_if_changed(self, rule: str, path: Path, message: str, hint: str = "") -> None:
-        """Add an error that applies only if a change adds or alters the role or the setting at `path`."""
-        self.add(Finding(rule, IF_CHANGED, path, message, hint))
+    def error_if_changed(
+        self, rule: str, path: Path, message: str, hint: str = "", *, concerns: Collection[Path] = ()
+    ) -> None:
+        """Add an error that applies only if a change adds or alters the role or the setting at `path`. If `concerns`
+        is given, those parts are compared instead.
+        """
+        if concerns:
+            self.add(ErrorIfChanged(rule, "warning", path, message, hint, concerns=frozenset(concerns)))
+        else:
+            self.add(Finding(rule, IF_CHANGED, path, message, hint))
 
     def add(self, finding: Finding, subject: Subject | None = None) -> None:
         """Add a validation error or warning. If an identical one already exists for another role or site, the two

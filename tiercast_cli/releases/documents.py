@@ -15,7 +15,7 @@ from tiercast_cli.releases import defaults
 from tiercast_core.document import altered, equivalence, model, reading, release_labels, rollout_settings
 from tiercast_core.document import schema as schemas
 from tiercast_core.document.compiler import upgrade
-from tiercast_core.document.reading import application_sections, section_index
+from tiercast_core.document.reading import application_sections, empty_keys, section_index
 
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
 
@@ -124,6 +124,8 @@ def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
     traced = reading.read_traced(sources.read(files), console.catalogue() if upgrading else None)
     if not traced.reading.valid or traced.written is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
+    if empty := list(filter(empty_keys.is_empty_key, traced.reading.findings)):  # the output would have a `null`
+        raise findings.InvalidError(altered.resolve_severities(empty, None), traced.reading.texts)
     document = upgrade_schema(traced.written) if upgrading and traced.compiled is None else traced.written
     console.raw(_format_document(document, form))
     if any("#" in text for text in traced.reading.texts.values()):
@@ -178,6 +180,7 @@ def compile_(files: tuple[str, ...], form: str) -> int:
     """
     console = session.current()
     result = defaults.compile_traced(console, sources.read(files), console.catalogue()).reading
+    result = msgspec.structs.replace(result, findings=altered.resolve_severities(result.findings, result.document))
     if result.document is None or not result.valid:
         raise findings.InvalidError(result.findings, result.texts)
     console.raw(_format_document(result.document, form))

@@ -12,7 +12,16 @@ import msgspec
 from tiercast.api import findings
 from tiercast.common import limits
 from tiercast_core import names
-from tiercast_core.document import expansion, model
+from tiercast_core.document import expansion, model, published_keys, receivers, rollout_settings
+
+STAGE, FOLDER, REFERENCE, REMOVAL = "stage", "folder", "reference", "removal"
+"""The first components of the parts that are not paths of the document:
+
+- `(STAGE, APPLICATION, TEXT)` is the list of an application's stages, and whether one of them matches a server.
+- `(FOLDER, SITE, NAME)` is whether a site receives a folder of keys.
+- `(REFERENCE, ROLE, TEXT)` is whether a reference of a role, such as `port:db`, resolves.
+- `(REMOVAL, SITE, TEXT)` is altered if the site is new, or loses a role or a server with that text in its name.
+"""
 
 
 def resolve_severities(
@@ -24,22 +33,42 @@ def resolve_severities(
 
     @functools.cache
     def is_altered(part: findings.Path) -> bool:
-        return new is None or all(_content(old, part) != _content(new, part) for old in accepted)
+        return new is None or all(_differs(old, new, part) for old in accepted)
 
     def settle(one: findings.Finding) -> findings.Finding:
         if not isinstance(one, findings.ErrorIfChanged):
             return one
-        severity = "error" if any(map(is_altered, one.concerns)) else "warning"
+        severity = "error" if not accepted or any(map(is_altered, one.concerns)) else "warning"
         return findings.Finding(one.rule, severity, one.path, one.message, one.hint, one.file, one.line, one.column)
 
     return tuple(sorted(map(settle, reported), key=lambda one: one.severity != "error")[: limits.FINDINGS])
 
 
+def _differs(old: model.Document, new: model.Document, part: findings.Path) -> bool:
+    if part[:1] != (REMOVAL,):
+        return _content(old, part) != _content(new, part)
+    site, text = names.SiteName(str(part[1])), str(part[2])
+    before, after = (
+        {name for server, roles in one.structure.get(site, {}).items() for name in (server, *roles)}
+        for one in (old, new)
+    )
+    return site not in old.sites or any(text in name for name in before - after)
+
+
 def _content(document: model.Document, part: findings.Path) -> object:
-    """Return what a document says about a part, such as `roles.web1` or `rollout.stages`. The whole document stands for
+    """Return what a document says about a part, such as `roles.web1` or `keys.publish`. The whole document stands for
     a part that only a source has.
     """
-    section, name = (*map(str, part), "", "")[:2]
+    section, name, detail = (*map(str, part), "", "", "")[:3]
+    if section == STAGE:
+        stages = rollout_settings.of_application(document, name).stages
+        return stages, detail in rollout_settings.named_stages(document)
+    if section == FOLDER:
+        return published_keys.is_published(document, name, detail)
+    if section == REFERENCE:
+        return (one := expansion.expand(document).roles.get(names.RoleName(name))) and detail in one.references
+    if section == "notify":
+        return receivers.of_document(document).get(name)
     if section == "roles":
         one = expansion.expand(document).roles.get(names.RoleName(name))
         return one and (one.type, one.params, one.server, one.enabled, one.interface, one.group, one.order, one.node)

@@ -39,6 +39,11 @@ def prefixes_for_site(document: model.Document, site: str) -> tuple[bytes, ...]:
     return drop_nested_prefixes(absolute_key(prefix.replace("{site}", site)) for prefix in written)
 
 
+def is_published(document: model.Document, site: str, folder: str) -> bool:
+    """Return whether a site receives the whole of a folder."""
+    return absolute_key(folder).startswith(prefixes_for_site(document, site))
+
+
 def history_prefixes(document: model.Document) -> tuple[bytes, ...]:
     """Return the prefixes of `keys.history`, as absolute store keys."""
     return drop_nested_prefixes(map(absolute_key, document.keys.history if document.keys else ()))

@@ -219,7 +219,7 @@ def _check_url(name: str, receiver: Receiver, collector: findings.Findings) -> N
         hint = "store the URL with `tiercast secret put NAME`, and write `url: {secret: NAME}`"
         collector.error(RULE, (*path, "url"), f"the URL of the receiver {name} contains credentials", hint)
     elif advice := suggest_format(receiver.url, receiver):
-        collector.warn(RULE, (*path, "url"), f"the receiver {name} will reject its messages", advice)
+        collector.error_if_changed(RULE, (*path, "url"), f"the receiver {name} will reject its messages", advice)
     elif advice := url_advice(receiver.url, receiver):
         collector.warn(RULE, (*path, "url"), f"the URL of the receiver {name} is probably wrong", advice)
 

@@ -123,6 +123,16 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
     return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
+def named_stages(document: model.Document) -> frozenset[str]:
+    """Return the named stages that contain at least one server of a document."""
+    return frozenset(
+        stage
+        for site, servers in document.structure.items()
+        for server in servers
+        for stage in matching_stages(server, site, server_labels(document, server, site))
+    )
+
+
 def to_stored_form(document: model.Document, *, has_keep: bool = False) -> model.Document:
     """Return the form of the document that is stored and signed, in which some settings are site labels. Any change of
     this form would give unchanged documents a new digest.

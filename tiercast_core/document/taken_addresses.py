@@ -43,6 +43,14 @@ def _used(document: model.Document) -> frozenset[str]:
     return frozenset(current + former) - {model.AUTO}
 
 
+def keep_name_advice(server: str) -> str:
+    """Return what to do if a document gives the address and the roles of a server to a server with another name."""
+    return (
+        f"keep the name {server}, because a server cannot be renamed; a new machine can join under that name after "
+        f"`tiercast server expel {server}`"
+    )
+
+
 def cyclic_waiters(waiting: Waits) -> frozenset[names.ServerName]:
     """Return the servers that wait for each other in a cycle, so that none of them can give up its address first."""
     result, visited = set[names.ServerName](), set[names.ServerName]()

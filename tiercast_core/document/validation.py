@@ -47,8 +47,8 @@ _RULES: tuple[_Rule, ...] = (
     placement.check_interfaces,
     parameters.check_types,
     parameters.check_aliases,
-    role_references.warn_unresolved,
-    parameters.warn_nested_references,
+    role_references.check_resolved,
+    parameters.check_nested_references,
     start_order.check,
     following_jobs.check_placement,
     standbys.check_standby_servers,
@@ -69,7 +69,7 @@ _RULES: tuple[_Rule, ...] = (
     placement.check_domains,
     placement.check_requirements,
     rollouts.check_settings,
-    rollouts.warn_unmatched_stages,
+    rollouts.check_stages_match,
     rollouts.warn_copies_sharing_worker,
     rollouts.check_time_zones,
     site_bandwidth.check,
@@ -77,8 +77,8 @@ _RULES: tuple[_Rule, ...] = (
     key_prefixes.check_no_overlap,
     key_prefixes.check_schemas,
     key_prefixes.warn_unmatched_prefixes,
-    settings_folders.warn_unpublished,
-    settings_folders.recommend_settings,
+    settings_folders.check_published,
+    settings_folders.check_restarting_commands,
 )
 _LOCAL: frozenset[_Rule] = frozenset(
     (

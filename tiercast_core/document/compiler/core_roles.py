@@ -12,8 +12,8 @@ import msgspec
 
 from tiercast.api import findings
 from tiercast_core import names
-from tiercast_core.document import core_params, model
-from tiercast_core.document.compiler import layout, listed_roles, running, source, type_names
+from tiercast_core.document import core_params, expansion, model, references, taken_addresses
+from tiercast_core.document.compiler import layout, listed_roles, placeholders, running, source, type_names, values
 
 STAND_IN = "head-office"
 """The server that runs the coordinator if neither the document nor a running system names one."""
@@ -143,14 +143,43 @@ class CoreRoleCompleter:
             self._add_role(site, kind, self._default_server(site, kind), None)
 
     def _report_lost_server(self, site: layout.Site, kind: str, role: running.CoreRole) -> None:
+        noun, word = _NOUNS[kind], _WORDS[kind]
+        hint = f"keep {role.server} on the site; or, to move the {noun}, add `{word}` to the `roles` of another server"
+        if kind == core_params.IC and (successor := self._successor(site, role.server)):
+            hint = taken_addresses.keep_name_advice(role.server)
+            if self._keeps_no_data(role.server):
+                hint += f"; or expel {role.server}, apply this document, and join {successor} as a new server"
         self._collector.error(
             {"mic": "S09", "ic": "S10"}.get(kind, "S05"),
             ("sites", site.name),
-            f"the {_NOUNS[kind]} {role.name} runs on {role.server}, which is not a server of the site "
+            f"the {noun} {role.name} runs on {role.server}, which is not a server of the site "
             f"{site.name} in this document",
-            f"keep {role.server} on the site; or, to move the {_NOUNS[kind]}, add `{_WORDS[kind]}` to "
-            "the `roles` of another server",
+            hint,
         )
+
+    def _keeps_no_data(self, server: str) -> bool:
+        """Return whether a running server has only a relay and programs that may move without their data."""
+        placed = expansion.expand(self._system.document, referring=False).by_server.get(names.ServerName(server), ())
+        return all(
+            one.type in {core_params.IC, *references.PROGRAMS}
+            and not any(map(one.params.get, ("stateful", "standby", "data_directory")))
+            for one in placed
+        )
+
+    def _successor(self, site: layout.Site, removed: str) -> str:
+        """Return the new server of a site that has an address of a removed server, or an empty string."""
+        if removed in self._layout.servers:
+            return ""
+        running_servers = self._system.document.servers
+        taken = set(running_servers[names.ServerName(removed)].interfaces.values()) - {model.AUTO}
+        shared = values.SharedState(self._document, self._layout, findings.Findings())
+        for server in site.servers.values():
+            context = values.server_context(shared, server)
+            context.quiet = True  # the errors in the addresses are reported later
+            addresses = context.value(server.settings.interfaces, placeholders.FillingComponent.COMPILER)
+            if server.name not in running_servers and not taken.isdisjoint(addresses.values()):
+                return server.name
+        return ""
 
     def _default_server(self, site: layout.Site, kind: str) -> layout.Server:
         """Return the server for a new core role: the first by name that has a fixed address."""

@@ -294,7 +294,8 @@ def _render_and_report(
         context.error(_line_text(text, number), message, hint, severity="warning")
     for warning in warnings:
         message = f"line {warning.line} of the file template {warning.message}"
-        context.error(_line_text(text, warning.line), message, warning.hint, severity="warning")
+        severity = findings.IF_CHANGED if warning.is_mistake else "warning"
+        context.error(_line_text(text, warning.line), message, warning.hint, severity=severity)
     return result
 
 

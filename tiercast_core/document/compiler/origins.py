@@ -17,23 +17,23 @@ class Origins:
 
     def __init__(self, document: source.SourceDocument, generated: layout.Layout) -> None:
         self._document = document
-        self._layout = generated
+        self.layout = generated
         self.templates: dict[str, Path] = {}
         """The role definitions from which the compiler has created role templates."""
 
     def clear(self) -> None:
         """Free the memory of the mapping, which must not be used afterwards."""
-        self._layout.break_cycles()
+        self.layout.break_cycles()
 
     def source_path(self, path: Path) -> Path:
         """Return the source path for a path of the flat document."""
         section, name, below = path[:1], str(path[1]) if len(path) > 1 else "", path[2:]
-        if section == ("roles",) and name in self._layout.roles:
-            return self.role_value_path(self._layout.roles[name], below)
-        if section == ("servers",) and name in self._layout.servers:
-            return self.server_value_path(self._layout.servers[name], below)
-        if section == ("sites",) and name in self._layout.sites:
-            return self._site_value_path(self._layout.sites[name], below)
+        if section == ("roles",) and name in self.layout.roles:
+            return self.role_value_path(self.layout.roles[name], below)
+        if section == ("servers",) and name in self.layout.servers:
+            return self.server_value_path(self.layout.servers[name], below)
+        if section == ("sites",) and name in self.layout.sites:
+            return self._site_value_path(self.layout.sites[name], below)
         if section == ("templates",) and name in self.templates:
             return (*self.templates[name], *below)
         if section == ("templates",) and name in self._document.templates:
@@ -44,19 +44,26 @@ class Origins:
 
     def is_default(self, path: Path) -> bool:
         """Return whether a source path stands for a default value, which is not written anywhere."""
-        return any(path[:length] in self._layout.defaults for length in range(2, len(path) + 1))
+        return any(path[:length] in self.layout.defaults for length in range(2, len(path) + 1))
 
     def default_places(self) -> frozenset[Path]:
         """Return the paths of the sites and servers that are not written anywhere."""
-        return frozenset(path for path in self._layout.defaults if path[0] in {"sites", "servers"} and not path[2:])
+        return frozenset(path for path in self.layout.defaults if path[0] in {"sites", "servers"} and not path[2:])
+
+    def role_layer_paths(self, role: layout.Role) -> list[Path]:
+        """Return the source paths of a role's definitions and templates, starting with the most specific one."""
+        own = [path for path, _layer in role.definition.layers]
+        return own + self._template_chain_paths(role.definition.field("like"))
+
+    def variable_scopes(self, role: layout.Role) -> layout.Scopes:
+        """Return the variables that are in scope for a role, starting with the most specific ones."""
+        return layout.scopes_of(role, self._document)
 
     def role_value_path(self, role: layout.Role, below: Path) -> Path:
         """Return the path in the source document at which one of a role's values is written. `below` is the value's
         path within the role.
         """
-        paths = [path for path, _layer in role.definition.layers]
-        if below:
-            paths += self._template_chain_paths(role.definition.field("like"))
+        paths = self.role_layer_paths(role) if below else [path for path, _layer in role.definition.layers]
         result = self._best_matching_source_path(paths, below)
         if below[:2] == ("params", "files") and len(below) > 2:
             file = result[: len(result) - len(below) + 3]
@@ -109,7 +116,7 @@ class Origins:
         return self._best_matching_source_path((path for path, _layer in layers), fields.get(below, below))
 
     def _structure_value_path(self, path: Path) -> Path:
-        server = self._layout.servers.get(str(path[2])) if len(path) > 2 else None
+        server = self.layout.servers.get(str(path[2])) if len(path) > 2 else None
         if server is None or self._depth(path) == len(path):
             return path
         listed = self._at(path[:3]) or ()

@@ -42,7 +42,7 @@ def _replace_with_zero(name: str, value: object, zero: float) -> object:
     elif isinstance(value, str) and not value.strip():
         template_warnings.record("converts an empty text to 0", hint)
     else:
-        template_warnings.record(f"converts {_describe(value)} to 0, because it is not a number", hint)
+        template_warnings.record(f"converts {_describe(value)} to 0, because it is not a number", hint, is_mistake=True)
         if rendering.rejects_wrong_numbers:
             rendering.has_failed_conversion = True
             message = f"the filter `{name}` cannot convert {_describe(value)} to a number"

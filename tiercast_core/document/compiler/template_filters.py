@@ -61,7 +61,9 @@ def _warn_boolean(text: str) -> None:
     template_warnings.record(
         f"uses the text {text!r} as a boolean, but any text counts as true in a condition and equals "
         "neither true nor false",
-        "write true or false in the variable, or convert the text with the filter `bool`",
+        "write true or false in the variable, or convert the text with the filter `bool`; "
+        'to test for an empty text, compare it with ""',
+        is_mistake=True,
     )
 
 

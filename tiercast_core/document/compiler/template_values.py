@@ -199,6 +199,7 @@ def to_text(value: object) -> str:
         template_warnings.record(
             f'converts a missing value to the text "None"{template_warnings.CURRENT.get().cause_of_none}',
             "give the value a default, as in `get(NAME, '')`",
+            is_mistake=True,
         )
         return str(value)
     return to_output(value)

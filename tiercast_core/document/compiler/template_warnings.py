@@ -15,6 +15,8 @@ class TemplateWarning(msgspec.Struct, frozen=True):
     hint: str
     rejection: str = ""
     """For an operation on a placeholder, the error to report if the file turns out to be wrong."""
+    is_mistake: bool = False
+    """Whether the line is certainly wrong, so that a document must not add or alter a role with this file."""
 
 
 class Rendering(msgspec.Struct):
@@ -22,8 +24,8 @@ class Rendering(msgspec.Struct):
 
     doubts: dict[TemplateWarning, None] = {}
     rejects_wrong_numbers: bool = False
-    """Whether the 0 that `int` and `float` make of text that is not a number must not reach the file. A document with
-    such a 0 is valid, and gets a warning.
+    """Whether the 0 that `int` and `float` make of text that is not a number must not reach the file. A stored
+    document with such a 0 must still compile.
     """
     is_none_a_default: bool = False
     """Whether the latest `none` that the template has received was its own default."""
@@ -43,9 +45,9 @@ class Rendering(msgspec.Struct):
 CURRENT: contextvars.ContextVar[Rendering] = contextvars.ContextVar("rendering")
 
 
-def record(message: str, hint: str, rejection: str = "") -> None:
+def record(message: str, hint: str, rejection: str = "", *, is_mistake: bool = False) -> None:
     """Record a warning about the line of the template that is being evaluated."""
-    CURRENT.get().doubts[TemplateWarning(current_line(), message, hint, rejection)] = None
+    CURRENT.get().doubts[TemplateWarning(current_line(), message, hint, rejection, is_mistake)] = None
 
 
 def current_line() -> int:

@@ -12,7 +12,7 @@ import msgspec
 
 from tiercast.api import findings
 from tiercast_core import names
-from tiercast_core.document import document_pair, expansion, model, networks, topology, validation
+from tiercast_core.document import document_pair, expansion, model, networks, taken_addresses, topology, validation
 from tiercast_core.document.changes import data_sets, removal_guard, transition
 from tiercast_core.document.migration import (
     addresses,
@@ -364,11 +364,15 @@ def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[
             None,
         )
         if address is not None:
+            holder = leaving[private.get(name), address]
             yield transition.Refusal(
                 "D3",
-                f"{name} would have the address {address} of {leaving[private.get(name), address]}, but that server "
-                f"needs the address until its roles have moved to {name}",
-                (f"give {name} an address that no server has, and apply", "then apply this document"),
+                f"{name} would have the address {address} of {holder}, but that server needs the address until its "
+                f"roles have moved to {name}",
+                (
+                    taken_addresses.keep_name_advice(holder),
+                    f"or, if {name} is a second machine, give it an unused address until {holder} is removed",
+                ),
             )
 
 

@@ -9,7 +9,7 @@ import contextlib
 import functools
 import gc
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -19,7 +19,7 @@ from tiercast.common import decoding, limits
 from tiercast_core import names, role
 from tiercast_core.document import grants, model, rollout_settings, shape, shape_hints, validation
 from tiercast_core.document.compiler import flatten, running, site_memo, source, upgrade
-from tiercast_core.document.reading import merge, program_texts, repair, variable_numbers
+from tiercast_core.document.reading import empty_keys, merge, program_texts, repair, variable_numbers
 from tiercast_core.formats import document_stream, notation, positions, scalars
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
@@ -245,6 +245,7 @@ def _compile_and_validate(
         if compiled is None:
             return repaired.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
+    empty = () if faulty else _report_empty_keys(parts, repaired.document, compiled, collector)
     origin = compiled.origins.source_path if compiled else None
     catalogue, memo = setting.catalogue, setting.memo.validated if setting.memo else None
     if memo is not None:
@@ -255,6 +256,8 @@ def _compile_and_validate(
     ):
         if finding.path in lost.stand_ins:
             collector.remove_hints_at(finding.path)
+        if finding.severity == "warning" and finding.path in empty:
+            continue
         if not faulty or (
             finding.severity == "error" and not any(_paths_overlap(finding.path, path) for path in faulty)
         ):
@@ -307,32 +310,28 @@ def _compile_source(
     if compiled is None and memo is not None and memo.clear():
         # Only a full compilation shows whether and where a limit is exceeded.
         return _compile_source(parts, document, numbers, collector, setting)
-    for finding in _empty_key_removal_warnings(parts, document):
-        collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()
     for finding in reported:
         collector.add(_add_position(parts, finding))
     return compiled, [finding.path for finding in reported if finding.severity == "error"]
 
 
-def _empty_key_removal_warnings(
-    parts: Sequence[merge.ParsedPart], document: source.SourceDocument
-) -> Iterator[findings.Finding]:
-    """Warn about each role or server that is removed by a key without a value. Such a key is what remains if all lines
-    below it are commented out.
-    """
-    for section in ("site_templates", "sites"):
-        for name, site in getattr(document, section).items():
-            for kind in ("role", "server"):
-                for key, entry in getattr(site, f"{kind}s").items():
-                    path = (section, name, f"{kind}s", key)
-                    if entry is None and site.like is not None and not _spelling(parts, path):
-                        message = f"the key {key} has no value, which removes the inherited {kind}"
-                        hint = (
-                            f"to keep the {kind}, write `{key}: {{}}` or delete the key; to remove the "
-                            f"{kind}, write `{key}: null`"
-                        )
-                        yield findings.Finding("S06", "warning", path, message, hint)
+def _report_empty_keys(
+    parts: Sequence[merge.ParsedPart],
+    written: model.Document,
+    compiled: flatten.Compiled | None,
+    collector: findings.Findings,
+) -> Collection[findings.Path]:
+    """Report the keys without a value, and return their paths."""
+
+    def is_empty(path: findings.Path) -> bool:
+        part = _part_defining(parts, path)
+        return part.depth(path) == len(path) and not part.spelling(path)
+
+    reported = empty_keys.check(written, compiled, is_empty)
+    for finding in reported.values():
+        collector.add(_add_position(parts, finding, key=True))
+    return reported.keys()
 
 
 def _spelling(parts: Sequence[merge.ParsedPart], path: findings.Path) -> str:

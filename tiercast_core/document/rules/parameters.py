@@ -79,8 +79,8 @@ def check_aliases(judged: rule_input.Scope, collector: findings.Findings) -> Non
             )
 
 
-def warn_nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about a nested reference such as `{address:pg-{site}}` (rule S08). Such references are resolved only in
+def check_nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """Reject a nested reference such as `{address:pg-{site}}` (rule S08). Such references are resolved only in
     a `tiercast/2` document.
     """
     if not references.may_be_in_body(judged.body) or not _NESTED.search(judged.body.decode()):
@@ -91,7 +91,7 @@ def warn_nested_references(judged: rule_input.Scope, collector: findings.Finding
             if match := _NESTED.search(text):
                 message = f"{match[0]} is not resolved in {model.SCHEMA}, so the program receives it as text"
                 path = rule_input.source_path_of(judged, placed, "params", below)
-                collector.add(findings.WordFinding("S08", "warning", path, message, hint, word=match[0]))
+                collector.add(findings.WordFinding("S08", findings.IF_CHANGED, path, message, hint, word=match[0]))
 
 
 def _alias_paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[str, str]:

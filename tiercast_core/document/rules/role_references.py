@@ -1,18 +1,18 @@
-"""Warns about each `{address:ROLE}` and `{port:ROLE}` reference that does not resolve (rule S08). Such a reference
+"""Reports each `{address:ROLE}` and `{port:ROLE}` reference that does not resolve (rule S08). Such a reference
 stays in the parameters as plain text.
 
-An unresolved reference is not an error, because `tiercast/1` accepts any text in braces.
+A reference to an unknown role is only a warning, because `tiercast/1` accepts any text in braces.
 """
 
 from tiercast.api import findings
-from tiercast_core.document import expansion, references
+from tiercast_core.document import altered, expansion, references
 from tiercast_core.document.rules import rule_input
 
 _OWN_BRACES = "if the braces are part of the file's own syntax, set `placeholders: false` on the file"
 
 
-def warn_unresolved(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about every reference to a role that does not resolve (rule S08)."""
+def check_resolved(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """Report every reference to a role that does not resolve (rule S08)."""
     if not references.may_be_in_body(judged.body) or judged.doubt.has_unknown_names("roles"):
         return
     for placed in expansion.unresolved_programs(judged.document):
@@ -51,4 +51,9 @@ def _report_unresolved(
     else:
         return  # S07 or S05 reports the cause
     path = rule_input.source_path_of(scope, placed, "params", below)
-    collector.warn("S08", path, f"{{{reference}}} stays as text, because {cause}", hint)
+    message = f"{{{reference}}} stays as text, because {cause}"
+    if target is None:
+        collector.warn("S08", path, message, hint)
+    else:
+        concerns = [("roles", placed.name), (altered.REFERENCE, placed.name, reference)]
+        collector.error_if_changed("S08", path, message, hint, concerns=concerns)

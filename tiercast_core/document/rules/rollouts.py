@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from tiercast import errors
 from tiercast.api import findings
 from tiercast.common import units
-from tiercast_core.document import applications, maintenance_windows, model, replica_sets, rollout_settings
+from tiercast_core.document import altered, applications, maintenance_windows, model, replica_sets, rollout_settings
 from tiercast_core.document.rules import rule_input
 
 
@@ -25,40 +25,27 @@ def check_settings(scope: rule_input.Scope, collector: findings.Findings) -> Non
         _check_window(application.window, ("applications", key, "window"), collector)
 
 
-def warn_unmatched_stages(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about a stage that names no server of the document, because every rollout omits that stage (rule S19)."""
+def check_stages_match(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that each named stage contains a server of the document, because a rollout would omit it (rule S19)."""
     document = scope.document
     common = rollout_settings.of_document(document).stages
-    lists: dict[findings.Path, Sequence[object]] = {("rollout", "stages"): common}
+    lists: dict[str, Sequence[object]] = {"": common}
     for name, application in document.applications.items():
         if application.rollout is not None and application.rollout.stages != common:
-            lists["applications", name, "rollout", "stages"] = application.rollout.stages
-    named = [
-        ((*path, index), stage)
-        for path, stages in lists.items()
-        for index, stage in enumerate(map(str, stages))
-        if ":" in stage
-    ]
-    if not named:
-        return
-    known = {
-        stage
-        for site, servers in document.structure.items()
-        for server in servers
-        for stage in rollout_settings.matching_stages(
-            server, site, rollout_settings.server_labels(document, server, site)
-        )
-    }
-    for path, stage in named:
+            lists[name] = application.rollout.stages
+    named = [(owner, *one) for owner, stages in lists.items() for one in enumerate(map(str, stages)) if ":" in one[1]]
+    known = rollout_settings.named_stages(document) if named else frozenset()
+    for owner, index, stage in named:
         if stage not in known:
             kind, _, value = stage[:80].partition(":")
             candidates = sorted(one.partition(":")[2] for one in known if one.startswith(f"{kind}:"))
             closest = findings.nearest(value, candidates)
-            collector.warn(
+            collector.error_if_changed(
                 "S19",
-                path,
+                (*(("applications", owner) if owner else ()), "rollout", "stages", index),
                 f"the stage {stage[:80]} matches no server, so a change reaches the later stages untested",
                 f"did you mean '{kind}:{closest}'?" if closest else "correct or remove the stage",
+                concerns=[(altered.STAGE, owner, stage)],
             )
 
 

@@ -1,7 +1,6 @@
 """Checks `start_after` (rule S08): it must list other roles of the document, and must not create a cycle.
 
-If a listed role is disabled or on another server, the result is only a warning, because that state may be
-temporary.
+If a listed role is disabled or not placed, the result is only a warning, because that state may be temporary.
 """
 
 import graphlib
@@ -49,6 +48,7 @@ def _check_dependency(
 ) -> None:
     path = rule_input.source_path_of(scope, placed, "params", ("start_after", index))
     dependency = scope.expanded.roles.get(names.RoleName(other))
+    both = [("roles", placed.name), ("roles", other)]
     if dependency is None:
         if not scope.doubt.has_unknown_names("roles"):
             hint = collector.suggest(other, scope.expanded.roles)
@@ -60,11 +60,18 @@ def _check_dependency(
     elif dependency.server != placed.server and not scope.doubt.misnamed:
         where = f"on {dependency.server}" if dependency.server else "not placed on a server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
-        collector.warn("S08", path, message, "list only roles on the same server in `start_after`")
+        hint = "list only roles on the same server in `start_after`"
+        if dependency.server and placed.server:
+            collector.error_if_changed("S08", path, message, hint, concerns=both)
+        else:
+            collector.warn("S08", path, message, hint)
     elif dependency.type == references.PROCESS and _is_ready_while_running(dependency.params):
         message = f"{placed.name} may start before {other} has finished, because {other} counts as ready while it runs"
-        hint = f"if {other} is a one-off program, set `ready: {{done: true}}` on it"
-        collector.warn("S08", path, message, hint)
+        if dependency.params.get("restart") == "never" and dependency.params.get("ready") is None:
+            hint = f"set `ready: {{done: true}}` on {other}, or give it a probe if it keeps running"
+            collector.error_if_changed("S08", path, message, hint, concerns=both)
+        else:
+            collector.warn("S08", path, message, f"if {other} is a one-off program, set `ready: {{done: true}}` on it")
 
 
 def _is_ready_while_running(params: Mapping[str, object]) -> bool:

@@ -260,11 +260,10 @@ def _unreachable_stage_warnings(
 ) -> Iterator[str]:
     layout = cohorts.StageLayout(policy.stages, policy.lenient, policy.by_site)
     cause = "offline or frozen" if policy.skip_frozen else "offline"
-    for stage in cohorts.unreachable_stages(layout, _mark_frozen_offline(ctx, policy, members), ctx.state.version):
-        yield (
-            f"the stage {stage} is omitted, because its servers are {cause}; they will not test the "
-            "change before the other servers"
-        )
+    members = _mark_frozen_offline(ctx, policy, members)
+    for stage, substitute in cohorts.unreachable_stages(layout, members, ctx.state.version):
+        effect = f"{substitute} is the canary instead" if substitute else "they will not test the change first"
+        yield f"the stage {stage} is omitted, because its servers are {cause}; {effect}"
 
 
 def _step_for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:

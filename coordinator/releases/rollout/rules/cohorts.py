@@ -66,7 +66,8 @@ def assign_to_stages(
     """Assign the affected servers to stages, and return the servers that each stage adds. The last stage is `rest`.
 
     Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
-    stage are offline. If `layout.lenient` is set, such stages are dropped instead.
+    stage are offline. If `layout.lenient` is set, such stages are dropped instead, and if the first stage is offline,
+    another server takes its place.
 
     A stage can also be given as a number of servers. If earlier stages already include that many servers, the stage
     is always dropped.
@@ -77,9 +78,12 @@ def assign_to_stages(
         if stage == REST:
             break
         chosen = _matching(stage, units, remaining)
+        text = stage
+        if layout.lenient and chosen and not cohorts and not any(map(_is_online, chosen)):
+            text, chosen = _substitute_canary(layout, units)
         servers = tuple(member.id for unit in chosen for member in unit)
         if any(map(_is_online, chosen)):
-            cohorts.append(records.Cohort(stage, servers))
+            cohorts.append(records.Cohort(text, servers))
             assigned_ids = frozenset(servers)
             remaining = [unit for unit in remaining if unit[0].id not in assigned_ids]
         elif not layout.lenient and (":" in stage or not cohorts):
@@ -88,13 +92,36 @@ def assign_to_stages(
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
-def unreachable_stages(layout: StageLayout, members: Collection[AffectedServer], version: names.Version) -> list[str]:
-    """Return the named stages that a lenient layout omits although the change affects their servers."""
+def _substitute_canary(layout: StageLayout, units: Sequence[_Unit]) -> tuple[str, Sequence[_Unit]]:
+    """Return the name and the servers of a first stage that replaces one whose servers are offline.
+
+    The canary comes from the earliest named stage that has a reachable server. The choice does not depend on the
+    revision, so that a plan names the server that the rollout uses.
+    """
+
+    def rank(unit: _Unit) -> tuple[bool, int, bool, str]:
+        selectors = {selector for member in unit for selector in _matching_stage_selectors(member)}
+        stage = next((index for index, one in enumerate(layout.stages) if one in selectors), len(layout.stages))
+        return any(member.last for member in unit), stage, unit[0].active, min(member.name for member in unit)
+
+    if (unit := min(filter(_is_online, units), key=rank, default=None)) is None:
+        return "", ()
+    return f"site:{unit[0].site}" if layout.by_site or len(unit) > 1 else f"server:{unit[0].name}", (unit,)
+
+
+def unreachable_stages(
+    layout: StageLayout, members: Collection[AffectedServer], version: names.Version
+) -> list[tuple[str, str]]:
+    """Return the named stages that a lenient layout omits although the change affects their servers. Each comes with
+    the stage that takes its place, or an empty string.
+    """
     offline = {selector for member in members if not member.online for selector in _matching_stage_selectors(member)}
     if not layout.lenient or offline.isdisjoint(layout.stages):
         return []
-    omitted = offline - {cohort.text for cohort in assign_to_stages(layout, members, version)}
-    return [stage for stage in layout.stages if stage in omitted]
+    used = [cohort.text for cohort in assign_to_stages(layout, members, version)[:-1]]
+    first = next(stage for stage in layout.stages if stage in offline or stage in used)
+    omitted = [stage for stage in layout.stages if stage in offline and stage not in used]
+    return [(stage, used[0] if used and stage == first else "") for stage in omitted]
 
 
 def assign_upgrade_stages(

@@ -95,4 +95,11 @@ async def test_the_plan_says_that_an_offline_default_stage_is_omitted(chain, off
     await chain.set_line(offline, is_up=False)
     response = await chain.change(document("v2", rollout=PILOT))
     warning = "stages: the stage label:ring=pilot is omitted, because its servers are offline;"
-    assert any(one.startswith(warning) for one in response["warnings"]) == warns
+    assert (f"{warning} site:b is the canary instead" in response["warnings"]) == warns
+
+
+async def test_another_site_is_the_canary_while_the_pilots_are_offline(chain):
+    await chain.set_line("a", is_up=False)
+    await chain.change(document("v2", rollout=PILOT))
+    await chain.dark_sites(24)
+    assert chain.versions() == "v1 v1 v2 v2 v1 v1"

@@ -121,7 +121,8 @@ def test_a_new_server_with_the_address_of_a_removed_one_gets_a_migration_plan() 
     found = offline.plan_migration(before, goal, CATALOGUE, document_changes.TODAY)
     made = transition.plan((transition.DocumentInUse(None, before),), goal, CATALOGUE)
     (refusal,) = steps.permanent_obstacles(found, made.refusals)
-    assert refusal.steps == ("give n8 an address that no server has, and apply", "then apply this document")
+    assert refusal.steps[0].startswith("keep the name n2")
+    assert refusal.steps[-1] == "or, if n8 is a second machine, give it an unused address until n2 is removed"
     between = system(renamed("10.2.0.88"))
     for old, new in ((before, between), (between, goal)):
         assert not offline.plan_migration(old, new, CATALOGUE, document_changes.TODAY).refusals

@@ -107,6 +107,16 @@ def test_removing_the_server_of_a_running_relay_is_an_error_until_the_relay_is_p
     assert places(compiled(without, north(n2={"roles": ["shop", "relay"]}), on=before))["north-relay"] == "n2"
 
 
+@pytest.mark.parametrize("is_stateful", [False, True])
+@pytest.mark.parametrize("address", ["10.2.0.21", "10.2.0.{var:host}"])
+def test_a_new_name_at_the_address_of_the_only_relay_gets_a_hint_that_works(address, is_stateful):
+    shop = {"roles": {"shop": {"params": {"stateful": is_stateful}}}}
+    renamed = north(n1=None, n2={"address": address, "roles": ["shop"], "variables": {"host": 21}})
+    hint = error(shop, renamed, on=compiled(shop)).hint
+    assert hint.startswith("keep the name n1")
+    assert ("join n2 as a new server" in hint) != is_stateful
+
+
 def test_a_relay_on_a_server_that_never_joined_is_replaced():
     renamed = north(n1=None, n2={"address": "10.2.0.21", "roles": ["shop"]})
     document = compiled(renamed, on=compiled(), absent=["n1"])
