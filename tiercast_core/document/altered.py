@@ -17,7 +17,7 @@ from tiercast_core.document import expansion, model, published_keys, receivers, 
 STAGE, FOLDER, REFERENCE, REMOVAL = "stage", "folder", "reference", "removal"
 """The first components of the parts that are not paths of the document:
 
-- `(STAGE, APPLICATION, TEXT)` is the list of an application's stages, and whether one of them matches a server.
+- `(STAGE, APPLICATION, TEXT)` is altered if the application's stages are, or if a remaining server has left that stage.
 - `(FOLDER, SITE, NAME)` is whether a site receives a folder of keys.
 - `(REFERENCE, ROLE, TEXT)` is whether a reference of a role, such as `port:db`, resolves.
 - `(REMOVAL, SITE, TEXT)` is altered if the site is new, or loses a role or a server with that text in its name.
@@ -45,14 +45,17 @@ def resolve_severities(
 
 
 def _differs(old: model.Document, new: model.Document, part: findings.Path) -> bool:
-    if part[:1] != (REMOVAL,):
-        return _content(old, part) != _content(new, part)
-    site, text = names.SiteName(str(part[1])), str(part[2])
-    before, after = (
-        {name for server, roles in one.structure.get(site, {}).items() for name in (server, *roles)}
-        for one in (old, new)
-    )
-    return site not in old.sites or any(text in name for name in before - after)
+    section, name, text = (*map(str, part), "", "", "")[:3]
+    if section == STAGE:
+        stages = {rollout_settings.of_application(one, name).stages for one in (old, new)}
+        return len(stages) > 1 or text in rollout_settings.named_stages(old, among=new.servers)
+    if section == REMOVAL:
+        before, after = (
+            {each for server, roles in one.structure.get(names.SiteName(name), {}).items() for each in (server, *roles)}
+            for one in (old, new)
+        )
+        return name not in old.sites or any(text in lost for lost in before - after)
+    return _content(old, part) != _content(new, part)
 
 
 def _content(document: model.Document, part: findings.Path) -> object:
@@ -60,9 +63,6 @@ def _content(document: model.Document, part: findings.Path) -> object:
     a part that only a source has.
     """
     section, name, detail = (*map(str, part), "", "", "")[:3]
-    if section == STAGE:
-        stages = rollout_settings.of_application(document, name).stages
-        return stages, detail in rollout_settings.named_stages(document)
     if section == FOLDER:
         return published_keys.is_published(document, name, detail)
     if section == REFERENCE:

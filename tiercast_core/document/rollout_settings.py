@@ -9,7 +9,7 @@ import datetime as dt
 import functools
 import re
 import zoneinfo
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 import msgspec
 
@@ -123,12 +123,13 @@ def matching_stages(server: str, site: str, labels: Mapping[str, str]) -> tuple[
     return f"site:{site}", f"server:{server}", *(f"label:{key}={value}" for key, value in labels.items())
 
 
-def named_stages(document: model.Document) -> frozenset[str]:
-    """Return the named stages that contain at least one server of a document."""
+def named_stages(document: model.Document, among: Container[str] | None = None) -> frozenset[str]:
+    """Return the named stages that contain at least one server of a document, or one of those in `among`."""
     return frozenset(
         stage
         for site, servers in document.structure.items()
         for server in servers
+        if among is None or server in among
         for stage in matching_stages(server, site, server_labels(document, server, site))
     )
 

@@ -34,7 +34,7 @@ def check_published(scope: rule_input.Scope, collector: findings.Findings) -> No
 
 def check_restarting_commands(scope: rule_input.Scope, collector: findings.Findings) -> None:
     """Reject `restart_when` in a role that runs `kv exec --restart`, and recommend `settings` to the others."""
-    maps = {id(params): options for params in expansion.parameter_maps(scope.expanded) if (options := _options(params))}
+    maps = {id(params): words for params in expansion.parameter_maps(scope.expanded) if (words := _options(params))}
     for placed in scope.expanded.by_type.get(references.PROCESS, ()) if maps else ():
         if (options := maps.get(id(placed.params))) is None:
             continue

@@ -132,6 +132,11 @@ def test_a_written_null_removes_what_the_empty_key_did(name, null):
     assert model.canonical(written.document) == model.canonical(read(with_mistake(name)).document)
 
 
+def test_the_last_pilot_may_close_although_a_stage_names_it():
+    closed = TEXT.replace("  b1:", "  b2:").replace("10.2.", "10.3.").replace("{ring: pilot}", "{}")
+    assert [severity for severity, _line in judge(closed, TEXT)] == ["warning"]
+
+
 def test_a_new_site_must_not_remove_a_role_with_an_empty_key():
     added = TEXT + "  b2:\n    like: branch\n    servers: {a: 10.3.0.11}\n    roles:\n      report:\n"
     assert judge(added, TEXT) == [("error", "      report:")]
