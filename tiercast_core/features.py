@@ -76,6 +76,8 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
     return Feature(since, "behaviour", description, readers)
 
 
+DEFAULT_USER: Final = behaviour(14, "a server's default user", AffectedComponents.WORKER)
+
 IN_DOCUMENTS: Final[tuple[Feature, ...]] = ()
 """The rows of `keys` and `parameters`."""
 

@@ -23,7 +23,9 @@ def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, vers
             if worker.max_protocol < agent
         }
         if behind or agent < messages.PROTOCOL:
-            result[item.name] = versions.InstalledVersions(agent, behind, bool(facts.links) or item.name in workers)
+            is_connected = bool(facts.links) or item.name in workers
+            default_user = facts.ack.default_user if facts.ack else ""
+            result[item.name] = versions.InstalledVersions(agent, behind, is_connected, default_user)
     return result
 
 

@@ -267,6 +267,7 @@ async def _serve(
     cache = shell.open_cache(layout)
     agent = shell.ServerShell(place, cache)
     agent.machine.requires_user = default_user.is_missing()
+    agent.machine.default_user = default_user.of_agent() or ""
 
     def ready() -> None:
         membership = agent.machine.admission

@@ -508,6 +508,8 @@ QUIET = (
     *("identity", "group_identity"),  # the role host restarts a role that gets other data
 )
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
+ROOT_OR_UNSET = frozenset({None, "root", "0"})
+"""The values of `user` that mean the same on a server whose agent runs as root without a default user."""
 
 
 def can_reload(old: role.Params, new: role.Params) -> bool:
@@ -525,7 +527,7 @@ def can_reload(old: role.Params, new: role.Params) -> bool:
         return False  # the mounts of a running program do not change
     if msgspec.structs.replace(old.stop, delay="0s") == msgspec.structs.replace(new.stop, delay="0s"):
         visible.discard("stop")
-    if {old.user, new.user} <= {None, "root", "0"}:
+    if {old.user, new.user} <= ROOT_OR_UNSET:
         visible.discard("user")  # the role checks whether the server's default user is another one
     if new.reload is not None:
         visible.discard("files")

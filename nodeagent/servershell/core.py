@@ -118,18 +118,18 @@ class Shell:
         """
         self.requires_user: bool | None = None
         """Whether programs must name their user on this server. The caller sets the value."""
+        self.default_user = ""
+        """See `messages.AckState.default_user`. The caller sets the value."""
         self.retries = 0
         """How often an operator has asked this agent to retry what has failed."""
         self.observers = 0
         """How many of the caller's tasks are waiting for the output `StateChanged`."""
-        self._joined = joined
-        self._epoch = names.Epoch(boot, 0)
+        self._joined, self._epoch = joined, names.Epoch(boot, 0)
         self._refused: tuple[names.Version, names.Digest, object_verifier.Refusal] | None = None
         self._reported: messages.AckState | None = None
         self._ack_due: float | None = None
         """Until when the next ack waits for the worker processes that have just been sent a revision."""
-        self._papers = status.CertificateInfo()
-        self._downloads = events.Downloads({})
+        self._papers, self._downloads = status.CertificateInfo(), events.Downloads({})
         self._is_socket_crowded, self._listener_warning, self._full_disk = False, ("", ""), ""
         self._now = 0.0
 
@@ -603,6 +603,7 @@ class Shell:
             desired_version="" if self.upgrade is None else self.upgrade.desired_version(self.expanded),
             full_disk=self._full_disk,
             requires_user=self.requires_user,
+            default_user=self.default_user,
         )
         return server_ack.build(self.revisions, self.nodes, server)
 

@@ -36,6 +36,7 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     desired_version: str
     full_disk: str = ""
     requires_user: bool | None = None
+    default_user: str = ""
 
 
 def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: ServerFacts) -> messages.AckState:
@@ -52,6 +53,7 @@ def build(revisions: running_set.RevisionTrackers, nodes: _Nodes, server: Server
         platform="" if server.progress is None else server.progress.platform,
         full_disk=server.full_disk,
         requires_user=server.requires_user,
+        default_user=server.default_user,
     ).for_sending(messages.NO_EPOCH)
     if not verdicts:
         return default

@@ -27,11 +27,19 @@ Otherwise an upgrade of Tiercast runs every finished program again.
 
 
 def is_done(target: program.Program) -> bool:
-    """Return whether the program has already succeeded with these parameters."""
+    """Return whether the program has already succeeded with these parameters. If they differ only in how they name
+    root, update the record, because release 0.12.0 would not recognise it.
+    """
     if target.params.restart_policy == "always":
         return False
     with contextlib.suppress(OSError):
-        return safe_files.read(_marker_path(target), target.state, _MARK_BYTES) == _params_digest(target)
+        mark = safe_files.read(_marker_path(target), target.state, _MARK_BYTES)
+        if mark == _params_digest(target):
+            return True
+        users = process_params.ROOT_OR_UNSET
+        if target.params.user in users and any(mark == _params_digest(target, user=user) for user in users):
+            mark_done(target)
+            return True
     return False
 
 
@@ -53,13 +61,13 @@ def _marker_path(target: program.Program) -> pathlib.Path:
     return target.state / "files" / f".{target.identity}.done"
 
 
-def _params_digest(target: program.Program) -> bytes:
+def _params_digest(target: program.Program, **changes: object) -> bytes:
     """Return a digest of the parameters that affect a one-off program. The program runs again when the digest
     changes.
     """
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
-    values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
+    values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet, **changes))
     if target.params.ready is blank.ready:  # a stored digest must not depend on the server's default
         values["ready"]["after"] = "1s"
     del values["stop"]["delay"]  # like the quiet parameters, the delay never restarts a program

@@ -49,7 +49,8 @@ def find_obstacle(expanded: expansion.Expanded | None, old_workers: Collection[s
         (changed_behaviour.relays_without_scopes(roles), "set `etcd_scopes` for {} first, or clients may lose keys"),
         (old_workers, "run `tiercast upgrade refresh` first, because a release before 0.12.0 runs {}"),
     )
-    return "; ".join(step.format(wording.listing(sorted(found), 3)) for found, step in steps if found)
+    missing = [step.format(wording.listing(sorted(found), 3)) for found, step in steps if found]
+    return "; ".join([*missing, "begin with `tiercast upgrade rollback`"]) if missing else ""
 
 
 def _has_settled(worker: node.Node | None) -> bool:

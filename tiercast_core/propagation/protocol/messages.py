@@ -249,6 +249,8 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     requires_user: bool | None = None
     """Whether the agent runs as root without a default user, so that programs must name theirs. None means unknown."""
+    default_user: str = ""
+    """The user of the programs that name none, unless that is the agent's own user."""
 
     def for_sending(self, epoch: names.Epoch) -> "AckState":
         """Return the ack with this epoch, and with the Tiercast version and the protocol of this process."""

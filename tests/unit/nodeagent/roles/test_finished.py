@@ -47,3 +47,20 @@ def test_a_stored_mark_is_valid_until_the_parameters_change(tmp_path, given, mar
     (tmp_path / "files" / ".once.done").write_text(mark)
     assert is_done("migrate"), "add each new parameter to finished._HASHED_IF_SET"
     assert not is_done("migrate", "--again")
+
+
+def test_naming_root_does_not_make_a_finished_program_run_again(tmp_path):
+    def once(**given):
+        params = msgspec.convert({"command": ["migrate"], "restart": "never", **given}, process_params.ProcessParams)
+        return types.SimpleNamespace(state=tmp_path, identity="once", params=params)
+
+    marker = tmp_path / "files" / ".once.done"
+    marker.parent.mkdir()
+    finished.mark_done(once(user="root"))
+    mark_for_root = marker.read_text()
+    assert finished.is_done(once())
+    assert marker.read_text() == MARKS[0][1], "release 0.12.0 must recognise the mark"
+    assert not finished.is_done(once(user="nobody"))
+    assert not finished.is_done(once(user="root", nice=1))
+    assert finished.is_done(once(user="root"))
+    assert marker.read_text() == mark_for_root

@@ -55,6 +55,7 @@ def test_mode_0_1_stops_an_upgrade_only_if_a_role_depends_on_it(roles, is_affect
 def test_a_standby_stops_an_upgrade_until_it_has_synced():
     standby = {"standby": ["wait"], "standby_on": "c1"}
     assert obstacle({"db": program(**standby)}).startswith("add `synced` to db first")
+    assert obstacle({"db": program(**standby)}).endswith("begin with `tiercast upgrade rollback`")
     assert obstacle({"db": program(**standby, synced=["true"])}) == ""
 
 
