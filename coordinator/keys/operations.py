@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator.keys import acks, guarded, key_leases, previous_values, replay
+from coordinator.keys import acks, followers, guarded, key_leases, previous_values, replay
 from coordinator.keys.outbox import backlogs
 from coordinator.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
 from coordinator.request import context
@@ -405,17 +405,14 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         result = await key_leases.commit(ctx, caller, arguments, branches, request)
         staged_folders = tuple(one.decode() for one in piloted if _has_changed(one, arguments, branches, result))
         if (owned := access.space.owned).sections:
-            written = [
-                (one.key, isinstance(one, commands.Delete) and bool(one.end))
-                for one in (branches.success if result.succeeded else branches.failure)
-                if not isinstance(one, commands.Range)
-            ]
-            overriding_sites = len(owned.sites_spared_by_write(written, ctx.state.document))
+            overriding_sites = len(owned.sites_spared_by_write(_list_written(branches, result), ctx.state.document))
     else:
         access.charge(min(arguments.folder.count, limits.KV_CHECKED_KEYS) if arguments.folder else 0)
         result = await guarded.commit(ctx, caller, arguments, branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
-    results = result.responses
+    results, written = result.responses, _list_written(branches, result)
+    if has_records and arguments.folder:
+        written.append((key_access.full_prefix(arguments.folder.prefix.encode()), True))
     if result.repeated and request:
         executed = branches.success if result.succeeded else branches.failure
         results = await replay.responses(access.space.store, executed, result.revision)
@@ -431,7 +428,17 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         repeated=result.repeated,
         overriding_sites=overriding_sites or msgspec.UNSET,
         staged_folders=staged_folders or msgspec.UNSET,
+        is_followed=followers.is_followed(ctx, written),
     )
+
+
+def _list_written(branches: transactions.Branches, result: port.TxnResult) -> list[tuple[bytes, bool]]:
+    """Return the keys that a transaction has written or deleted, each with whether it stands for a prefix."""
+    return [
+        (one.key, isinstance(one, commands.Delete) and bool(one.end))
+        for one in (branches.success if result.succeeded else branches.failure)
+        if not isinstance(one, commands.Range)
+    ]
 
 
 def _has_changed(

@@ -40,6 +40,7 @@ class Publisher:
         self._document: model.Document | None = None
         self._watch: port.Watch | None = None
         self._sites: origin.Sites = {}
+        self._prefixes: tuple[bytes, ...] = ()
         self._restart = anyio.CancelScope()
         self._grants = relay_grants.Grants(ctx)
         self._has_grants = False
@@ -55,12 +56,18 @@ class Publisher:
             self._document, sites = document, published_keys.by_site(document)
             if sites != self._sites:
                 self._sites, self.origin = sites, None
+                self._prefixes = tuple({prefix for own in sites.values() for prefix in own})
                 self._restart.cancel()
                 if self._ctx.kv is not None:
                     self._ctx.kv.usage.published = self._ctx.kv.usage.by_site(sites)
             elif self.origin is not None:  # a server that moves to another site must not go backwards there
                 self.origin.advance(sites)
         return self._sites
+
+    def prefixes(self) -> tuple[bytes, ...]:
+        """Return the prefixes that are published to any site."""
+        self.sites()
+        return self._prefixes
 
     def has_read(self, revision: int) -> bool:
         """Return whether `origin` contains every change of the store up to `revision`."""

@@ -13,11 +13,11 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from coordinator.keys import operations
+from coordinator.keys import followers, operations
 from coordinator.keyspace import key_access
 from coordinator.request import authentication, context, permissions
 from coordinator.settings import secret_reports, server_readers, site_readers
-from coordinator.state import bootstrap, keys, token_table
+from coordinator.state import keys, token_table
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
 from tiercast.common import key_names, limits
@@ -25,35 +25,18 @@ from tiercast_core import names
 from tiercast_core.propagation.keys import reader_table, turn_grants
 from tiercast_core.trust import tokens
 
-COLLECTING_S = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may still go to the previous leader
 LISTED = 1000  # programs in one response
 RECOUNT_S = 0.5  # how soon a waiting request notices that a program has disconnected or fallen silent
 _ROUTE = routes.BY_VERB[base.Verb.KV_ACK]
 _matches = functools.lru_cache(maxsize=256)(tokens.matches)  # thousands of programs share a token
 
 
-class Reports:
-    """The programs that have reported to this leader, and the requests that wait for them."""
-
-    def __init__(self) -> None:
-        self.table = reader_table.Table()
-        self.waits: dict[anyio.Event, dict[reader_table.Key, reader_table.FolderSummary]] = {}
-        """The programs that each request still waits for. Its event is set when none is left."""
-
-
-def collecting_s(ctx: context.RequestContext) -> float:
-    """Return the time until every program that reported to an earlier leader must have reported to this one."""
-    if ctx.leadership is not None and (ctx.state.version.generation, ctx.leadership.term) == (bootstrap.GENERATION, 1):
-        return 0.0
-    return max(0.0, ctx.began_at + COLLECTING_S - ctx.clock.monotonic())
-
-
 async def acknowledge(ctx: context.RequestContext, caller: context.Caller, request: readers.Ack) -> readers.Acked:
     """Raises the errors of `_record`."""
     ack, acked = _record(ctx, caller, request), readers.Acked()
     if ack.turn is not None:
-        table, now = ctx.component(Reports).table, ctx.clock.monotonic()
-        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=collecting_s(ctx) > 0)
+        table, now = ctx.component(followers.Reports).table, ctx.clock.monotonic()
+        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=followers.collecting_s(ctx) > 0)
     if site_readers.misses_own_values(ctx, ack):
         return msgspec.structs.replace(
             acked,
@@ -86,8 +69,8 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
     """
     ctx.require_writable()
     assert ctx.kv is not None, "the leader always has a keyspace"
-    now, reports = ctx.clock.monotonic(), ctx.component(Reports)
-    if not ctx.kv.rates.try_acquire((caller.person.token, Reports), ctx.kv.pace, now):
+    now, reports = ctx.clock.monotonic(), ctx.component(followers.Reports)
+    if not ctx.kv.rates.try_acquire((caller.person.token, followers.Reports), ctx.kv.pace, now):
         raise errors.BusyError(f"too many reports with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)")
     folder = key_access.full_prefix(key_access.decode_text(ack.prefix, ""))
     key_access.Rights(caller.person, ctx.master_domain).check_read(folder)
@@ -140,8 +123,8 @@ async def list_readers(
     return msgspec.structs.replace(
         summary,
         readers=tuple(reader_table.most_urgent(visible, LISTED)),
-        collecting_s=max(collecting_s(ctx), summary.collecting_s),
-        overflow=summary.overflow or ctx.component(Reports).table.has_overflow(prefix),
+        collecting_s=max(followers.collecting_s(ctx), summary.collecting_s),
+        overflow=summary.overflow or ctx.component(followers.Reports).table.has_overflow(prefix),
         invalid_sites=invalid,
         staged=_staged_changes(access, prefix) or msgspec.UNSET,
         folders=site_readers.list_folders(ctx, request.site, prefix.encode()) if request.site else msgspec.UNSET,
@@ -180,7 +163,7 @@ async def _wait_for_clients(
     site: str,
 ) -> list[reader_table.Found]:
     """Return the coordinator's own clients, once none is waiting. Their folders are read once, into `folders`."""
-    reports, states = ctx.component(Reports), dict[str, str]()
+    reports, states = ctx.component(followers.Reports), dict[str, str]()
     while True:
         while unread := [name for name in reports.table.folders(prefix) if name not in folders]:
             for name in unread:
@@ -193,7 +176,7 @@ async def _wait_for_clients(
             access.charge(count)
         folders.update({name: folder._replace(secrets=states) for name, folder in folders.items()})
         ctx.require_writable().check_term()
-        now, incomplete_s = ctx.clock.monotonic(), collecting_s(ctx)
+        now, incomplete_s = ctx.clock.monotonic(), followers.collecting_s(ctx)
         reports.table.expire(now)
         found = [
             one._replace(state=readers.BASE, expires_s=0.0)

@@ -8,9 +8,10 @@ from typing import NamedTuple
 import anyio.lowlevel
 import msgspec
 
+from coordinator.keys import followers
 from coordinator.request import context
 from coordinator.secrets import access, records, revisions, usage
-from coordinator.settings import readers, secret_reports
+from coordinator.settings import secret_reports
 from tiercast.api import readers as states
 from tiercast.api import secrets
 from tiercast_core.propagation.keys import reader_table
@@ -45,7 +46,7 @@ async def _find_unconfirmed(
     now, digests, found = ctx.clock.monotonic(), dict[str, str](), set[secrets.Unconfirmed]()
     reports = [
         (entry, used)
-        for entries in ctx.component(readers.Reports).table.by_folder.values()
+        for entries in ctx.component(followers.Reports).table.by_folder.values()
         for entry in entries.values()
         if (used := entry.secrets) and reader_table.overlap(used.prefix, prefix)
         if now < min(entry.silent_at, entry.proven_at)
@@ -78,7 +79,7 @@ async def find(ctx: context.RequestContext, is_wanted: Callable[[str], bool]) ->
     now = ctx.clock.monotonic()
     reports = [
         (entry.ack, entry.ack.secrets)
-        for entries in ctx.component(readers.Reports).table.by_folder.values()
+        for entries in ctx.component(followers.Reports).table.by_folder.values()
         for entry in entries.values()
         if entry.ack.secrets is not None and not entry.ack.closed and now < entry.silent_at
     ]
@@ -105,4 +106,4 @@ async def find(ctx: context.RequestContext, is_wanted: Callable[[str], bool]) ->
         rows.append(
             secrets.ProgramUse(name, program, version, current, state, len(found), tuple(hosts[:HOSTS]), len(hosts))
         )
-    return secrets.Programs(tuple(rows), len(processes) - len(rows), readers.collecting_s(ctx))
+    return secrets.Programs(tuple(rows), len(processes) - len(rows), followers.collecting_s(ctx))

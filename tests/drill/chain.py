@@ -191,6 +191,11 @@ class Chain:
             self._help[command] = next(filter(None, pages), "")
         return option in self._help[command]
 
+    @property
+    def no_wait(self):
+        """The options for a write of keys that must not depend on servers and programs."""
+        return ("--no-wait",) if self.offers("kv put", "--no-wait") else ()
+
     @functools.cached_property
     def _has_exec(self):
         return self.offers("exec", "--stop-on-failure")

@@ -68,12 +68,12 @@ def _release(chain, name, version):
 def misconfigure_kiosk(chain, name, wrong):
     """The kiosk returns to its good value, also after a power cut without a line, and through a release."""
     servers, good = chain.branches[name].servers, f"good-{time.monotonic_ns()}"
-    chain.must("kv", "put", f"{FOLDER}mode", good)
+    chain.must("kv", "put", f"{FOLDER}mode", good, *chain.no_wait)
     if "kiosk" in chain.branches[name].more_roles or not changes.set_role(chain, name, "kiosk", role(chain, "1")):
         return
     expect_serving(chain, servers, good, "1", "its start")
     time.sleep(2)  # the first values are saved when the probe has passed
-    chain.must("kv", "put", f"{FOLDER}mode", wrong)
+    chain.must("kv", "put", f"{FOLDER}mode", wrong, *chain.no_wait)
     if not chains.until(lambda: FOLDER in chain.run("status", "--site", name).stdout, RECOVERY_S):
         chain.record.violations.append(f"P7: status does not name the folder that the kiosks of {name} reject")
     expect_serving(chain, servers, good, "1", "a wrong value")
@@ -84,5 +84,5 @@ def misconfigure_kiosk(chain, name, wrong):
     faults.reconnect(chain, name)
     if _release(chain, name, "2"):
         expect_serving(chain, servers, good, "2", "a release")
-    chain.must("kv", "put", f"{FOLDER}mode", good)
+    chain.must("kv", "put", f"{FOLDER}mode", good, *chain.no_wait)
     changes.set_role(chain, name, "kiosk", None)

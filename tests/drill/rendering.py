@@ -24,7 +24,7 @@ def render_file_offline(chain, name):
     server, value = chain.branches[name].servers[-1], uuid.uuid4().hex
     template, file = chain.root / "banner.j2", chain.root / f"banner-{value}"
     template.write_text(f"{{{{ key('{KEY}') }}}}", encoding="utf-8")
-    chain.must("kv", "put", KEY, value)
+    chain.must("kv", "put", KEY, value, *chain.no_wait)
     if not chains.until(lambda: chain.run("kv", "get", KEY, on=server).stdout.strip() == value, 90):
         chain.record.violations.append(f"P7: {server} has not received {KEY}")
         return
@@ -45,7 +45,9 @@ def _with_nginx(chain):
 def _apply(chain, connections, *options):
     (chain.root / "web.json").write_text(json.dumps({"connections": connections}), encoding="utf-8")
     (chain.root / "web.schema.json").write_text('{"properties": {"connections": {"type": "string"}}}', encoding="utf-8")
-    return chain.run("kv", "apply", "web.json", FOLDER, "--schema", "web.schema.json", "--yes", *options)
+    return chain.run(
+        "kv", "apply", "web.json", FOLDER, "--schema", "web.schema.json", "--yes", *chain.no_wait, *options
+    )
 
 
 @step(_with_nginx)

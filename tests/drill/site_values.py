@@ -33,7 +33,9 @@ def _expect(chain, own):
 def fix_price_at_site(chain, name, fault):
     (chain.root / "prices.json").write_text(f'{{"bread": {BASE}}}', encoding="utf-8")
     (chain.root / "prices.schema.json").write_text('{"properties": {"bread": {"type": "integer"}}}', encoding="utf-8")
-    if chain.run("kv", "apply", "prices.json", FOLDER, "--schema", "prices.schema.json", "--yes").returncode:
+    if chain.run(
+        "kv", "apply", "prices.json", FOLDER, "--schema", "prices.schema.json", "--yes", *chain.no_wait
+    ).returncode:
         return
     price = str(time.monotonic_ns())
     if fault == "cut":
@@ -46,5 +48,5 @@ def fix_price_at_site(chain, name, fault):
     _expect(chain, {name: price})
     if price not in chain.must("kv", "history", KEY, "--site", name):
         chain.record.violations.append(f"keys: the history of {name} lacks the price {price}")
-    chain.must("kv", "del", KEY, "--site", name)
+    chain.must("kv", "del", KEY, "--site", name, *chain.no_wait)
     _expect(chain, {})

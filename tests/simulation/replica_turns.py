@@ -6,7 +6,7 @@ The figures of a `Service` come from what the programs do, and not from their re
 import collections
 import math
 
-from coordinator.settings import readers as kv_readers
+from coordinator.keys import followers
 from tiercast.api import readers
 from tiercast_core.propagation.keys import reader_table, turn_grants
 from tiercast_core.settings import settings_fallback, settings_turns
@@ -111,7 +111,7 @@ class Service:
 
     def fail_over(self):
         """The pods find the new leader at different times."""
-        self.table, self.collected_at = reader_table.Table(), self.now + kv_readers.COLLECTING_S
+        self.table, self.collected_at = reader_table.Table(), self.now + followers.COLLECTING_S
         for index, pod in enumerate(self.pods):
             pod.report_at = self.now + index * 7 % readers.REPORT_S
 

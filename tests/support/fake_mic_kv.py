@@ -33,8 +33,8 @@ GOOD: dict[str, Any] = {
         quota_keys=500_000,
         quota_bytes=268_435_456,
     ),
-    base.Verb.KV_PUT: kv.Done(revision=43, responses=(kv.Response(op="put"),)),
-    base.Verb.KV_DELETE: kv.Done(revision=44, responses=(kv.Response(op="delete", deleted=2),)),
+    base.Verb.KV_PUT: kv.Done(revision=43, responses=(kv.Response(op="put"),), is_followed=False),
+    base.Verb.KV_DELETE: kv.Done(revision=44, responses=(kv.Response(op="delete", deleted=2),), is_followed=False),
     base.Verb.KV_TXN: kv.Done(
         revision=45,
         succeeded=False,

@@ -7,6 +7,7 @@ import tempfile
 import anyio
 import msgspec
 
+from coordinator.keys import followers
 from coordinator.state import key_history, keys
 from coordinator.store import commands
 from tests.support import conditions, mic_world, people_world, terminal
@@ -71,6 +72,9 @@ class World(people_world.World):
 
     async def tiercast(self, *words, before_write=None, **how):
         """Run a command against the leader. `before_write` is awaited before each transaction."""
+        is_write = words[0] == "kv" and words[1] in {"put", "del", "apply", "revert", "import"}
+        if is_write and followers.collecting_s(self.served.ctx):  # the clock stands still, so that would never end
+            words = (*words[:2], "--no-wait", *words[2:])
 
         async def respond(route, request):
             if before_write is not None and route.verb == V.KV_TXN:

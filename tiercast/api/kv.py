@@ -195,6 +195,10 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     """Without `folder`, the number of sites that have their own values for the written keys, if any do."""
     staged_folders: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """Without `folder`, the folders that the write has changed during an early stage of a staged change, if any."""
+    is_followed: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether a written key is published, or lies in a folder on which programs report. It is absent if that is not
+    known, as shortly after a failover.
+    """
 
 
 class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

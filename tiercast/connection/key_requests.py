@@ -221,12 +221,6 @@ def wait_for_delivery_blocking(
     return runtimes.run(wait_for_delivery(_blocking_sender(limited), key, revision, timeout_s, now))
 
 
-def check_published(client: api_client.Client, key: str, timeout_s: float) -> None:
-    """Raise an error if a key is not published."""
-    ask = _build_long_poll("delivery", {"key": key, "revision": 1}, 0.0, patient=True)
-    client.call(msgspec.structs.replace(ask, limit_s=time_limits.limit_s(timeout_s)))
-
-
 def lock_queue_prefix(lock: str) -> str:
     """Return the key prefix of a lock's queue. Each client that wants the lock writes a leased key with this
     prefix, and the client with the oldest key holds the lock.

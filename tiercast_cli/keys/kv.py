@@ -4,7 +4,6 @@ A key name that starts with `/` is absolute. Any other key name is relative to `
 byte. A newline is added after a value only on a terminal or between several values.
 """
 
-import functools
 import itertools
 import pathlib
 from collections.abc import Iterator
@@ -178,7 +177,7 @@ def put(  # noqa: PLR0913 one for each option
     *,
     if_absent: bool,
     socket: str | None,
-    wait_s: float | None,
+    wait: kv_requests.Wait | None,
     ttl: float | None = None,
     site: str | None = None,
 ) -> int:
@@ -188,12 +187,11 @@ def put(  # noqa: PLR0913 one for each option
     empty value, give '' as VALUE. If the condition of --if-absent or --if-revision is not met, nothing is changed and
     the exit code is 4.
 
-    With --wait, the command waits until every reachable server has stored the published key, and lists the servers
-    that have not stored it. If a reachable server still has not stored the key after the timeout, the exit code is
-    6. With --site, it also waits for the site's programs, as `kv apply --wait` does.
+    If the key is published or programs report on its folder, the command waits until every reachable server has stored
+    it and the programs have answered. The exit code is 5 if a program rejects the value, and 6 after the timeout.
 
     With --local, the command sets a key that the local server reports, and returns when the key is on that server's
-    disk, even if the server is offline.
+    disk, even if the server is offline. Only with --wait or --timeout does it wait for the coordinator.
     """
     console = session.current()
     if if_absent and if_revision is not None:
@@ -207,23 +205,18 @@ def put(  # noqa: PLR0913 one for each option
         raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
     if site is not None:
         data = kv_outbox.read_value(console, value, limits.KV_SECTIONS_BYTES)
-        return kv_site_writes.write(console, key, site, data, wait_s, form)
+        return kv_site_writes.write(console, key, site, data, wait, form)
     if socket is not None:
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
-        return kv_outbox.write(socket, "put", key, data, wait_s, form)
+        return kv_outbox.write(socket, "put", key, data, kv_published.local_wait_s(wait), form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
     request = _encode_put(key, data) | {"lease": lease} | ({} if ttl is None else {"ttl_s": ttl})
-    if wait_s is not None:
-        kv_published.require_published(console, key, wait_s)
     if if_absent or if_revision is not None:
         answer = _put_if_revision(console, request, if_revision or 0)
     else:
         answer = kv_requests.post(console, "put", request)
-    done = _read_result(console, answer)
-    if wait_s is not None:
-        return kv_published.await_delivery(console, key, done, wait_s, form)
-    console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
-    return exits.Exit.OK
+    _read_result(console, answer)
+    return kv_published.finish_write(console, key, wait, form, msgspec.json.decode(answer.body), is_single=True)
 
 
 def _encode_put(key: str, data: bytes) -> dict[str, Any]:
@@ -272,10 +265,7 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
 @click.option("--purge", is_flag=True, help="Remove the history too, for example of a password stored by mistake.")
 @click.option("--site", metavar="NAME", help="Remove KEY from this site's section, so that the site inherits it again.")
 @kv_published.local_write_options
-@functools.partial(
-    kv_published.wait_options,
-    text="With --local, wait until the coordinator has committed the write. With --site, wait for the site's programs.",
-)
+@kv_published.wait_options
 @options.yes
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
@@ -285,14 +275,15 @@ def delete(  # noqa: PLR0913 one for each option
     *,
     prefix: bool,
     socket: str | None,
-    wait_s: float | None,
+    wait: kv_requests.Wait | None,
     yes: bool,
     purge: bool = False,
     site: str | None = None,
 ) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
-    To delete all keys, give the prefix /kv/. A purge cannot be undone, and is recorded in the audit log.
+    To delete all keys, give the prefix /kv/. A purge cannot be undone, and is recorded in the audit log. The
+    command waits for servers and programs as `kv put` does.
     """
     console = session.current()
     if not key:
@@ -300,40 +291,38 @@ def delete(  # noqa: PLR0913 one for each option
     if site is not None:
         if prefix or purge or socket is not None:
             raise errors.UsageError("--prefix, --purge and --local cannot be used with --site")
-        return kv_site_writes.write(console, key, site, None, wait_s, form)
+        return kv_site_writes.write(console, key, site, None, wait, form)
     if socket is not None:
         if prefix:
             raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")
         if purge:
             raise errors.UsageError("--purge cannot be used with --local")
-        return kv_outbox.write(socket, "delete", key, b"", wait_s, form)
-    if wait_s is not None:
-        raise errors.UsageError("--wait requires --local or --site")
+        return kv_outbox.write(socket, "delete", key, b"", kv_published.local_wait_s(wait), form)
     question = f"delete every key that starts with {key}{', with its history' if purge else ''}?"
     if prefix and not yes and not console.confirmed(question):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
     if purge:
-        return _purge(console, key, form, prefix=prefix)
+        return _purge(console, key, wait, form, prefix=prefix)
     answer = kv_requests.post(console, "delete", {"key": key, "prefix": prefix})
     done = _read_result(console, answer, is_prefix=prefix)
-    count = sum(item.deleted for item in done.responses)
-    console.say(printing.format_structured(form, answer.body) or str(count))
-    return exits.Exit.OK
+    count, fields = sum(item.deleted for item in done.responses), msgspec.json.decode(answer.body)
+    return kv_published.finish_write(console, key, wait, form, fields, text=str(count), is_single=True)
 
 
-def _purge(console: session.Session, key: str, form: str, *, prefix: bool) -> int:
+def _purge(console: session.Session, key: str, wait: kv_requests.Wait | None, form: str, *, prefix: bool) -> int:
     """Delete keys with their histories, and say which copies may remain."""
     answer = kv_requests.post(console, "purge", {"key": key, "prefix": prefix})
     purged = answer.as_(api_kv.Purged)
     entries = wording.count(purged.entries, "history entry", "history entries")
     summary = f"removed {wording.count(purged.deleted, 'key')} and {entries}"
-    console.say(printing.format_structured(form, answer.body) or summary)
     if not purged.deleted and not purged.entries:
+        console.say(printing.format_structured(form, answer.body) or summary)
         console.message("nothing was purged, because there is no such key or history; check the name")
         return exits.Exit.UNEXPECTED
     console.message(_REMAINING_COPIES)
-    return exits.Exit.OK
+    fields = msgspec.json.decode(answer.body)
+    return kv_published.finish_write(console, key, wait if purged.deleted else None, form, fields, text=summary)
 
 
 @kv.command()

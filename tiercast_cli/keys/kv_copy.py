@@ -8,6 +8,7 @@ writes anything. An import overwrites a key only if the key has not changed sinc
 
 import base64
 import binascii
+import collections
 import contextlib
 import itertools
 import os
@@ -24,13 +25,14 @@ from tiercast.common import decoding, key_names, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
-from tiercast_cli.keys import kv_dumps, kv_requests
+from tiercast_cli.keys import kv_dumps, kv_published, kv_requests
 from tiercast_cli.keys.settings import kv_checks, kv_folder_copy, kv_schemas
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
 ATTEMPTS: Final = 10  # of an export, while schemas or sections change
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
+AWAITED: Final = 100  # folders that an import waits for one by one
 AREA: Final = b"/kv/"  # the prefix of relative keys
 
 
@@ -119,8 +121,9 @@ def _read_with_folders(console: session.Session, prefix: str) -> tuple[list[key_
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
 @click.option("--dry-run", is_flag=True, help="Show what would be written without writing anything.")
 @options.yes
+@kv_published.wait_options
 @options.system
-def import_(source: str, *, dry_run: bool, yes: bool) -> int:
+def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | None) -> int:
     """Write the keys from an export of Tiercast, etcd or Consul.
 
     FILE is the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`. The format is
@@ -129,7 +132,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
 
     The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
     changed. Outbox entries and reported keys are skipped, because only their servers write them. The schema and the
-    sections of an owned folder replace the stored ones.
+    sections of an owned folder replace the stored ones. The command waits for servers and programs as `kv apply` does.
     """
     console = session.current()
     dump = _read(console.stdin) if source == "-" else _read_file(source)
@@ -157,14 +160,27 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     if (changed or any(one.stored for one in folders)) and not yes and not console.confirmed(question):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    _write_all(console, [one for one in (*fresh, *changed) if one.key not in last], held, usage.txn_conditions)
+    followed = _write_all(
+        console, [one for one in (*fresh, *changed) if one.key not in last], held, usage.txn_conditions
+    )
     summary = [f"{key_lines.describe_count(len(different), len(folders))} written"]
     if skipped := dump.skipped + len(dump.values) - len(pairs):
         summary.append(f"{skipped} skipped")
     if dump.warnings:
         summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
     console.message(", ".join(summary))
-    return code
+    prefixes = _group_by_folder([*pairs, *followed] if wait is not None and wait.is_explicit else followed)
+    codes = [kv_published.finish_write(console, one, wait, "plain", {"revision": None}) for one in prefixes]
+    return next(filter(None, codes), code)
+
+
+def _group_by_folder(keys: Sequence[bytes]) -> list[str]:
+    """Return a prefix for the keys of each top-level folder, so that the programs of other folders are not awaited."""
+    groups = collections.defaultdict[bytes, list[bytes]](list)
+    for key in keys:
+        groups[key.removeprefix(AREA).partition(b"/")[0]].append(key)
+    prefixes = map(kv_requests.common_prefix, groups.values() if len(groups) <= AWAITED else [keys])
+    return [one.decode(errors="replace").partition("\ufffd")[0] for one in prefixes]
 
 
 def _describe(
@@ -359,16 +375,19 @@ def _write_all(
     pairs: Sequence[ImportEntry],
     folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
     at_once: int,
-) -> None:
-    """Write the keys in batches, and then each folder with its last keys. If a write fails, say how many keys are known
-    to be written, and raise its error. Raises `ConflictError` if a key has changed since it was compared with the file.
+) -> list[bytes]:
+    """Write the keys in batches, and then each folder with its last keys. Return the keys and folders on which servers
+    or programs may depend. If a write fails, say how many keys are known to be written, and raise its error. Raises
+    `ConflictError` if a key has changed since it was compared with the file.
     """
+    followed = [folder.plan.prefix.encode() for folder, _ in folders]
     total = len(pairs) + sum(len(keys) for _, keys in folders)
     written, values = 0, {pair.key: pair.value for pair in pairs}
     try:
         for batch in kv_requests.batches(values, values, at_once):
             console.transient(f"{written:,} of {wording.count(total, 'key')} written")
-            _write(console, pairs[written : written + len(batch)])
+            if _write(console, pairs[written : written + len(batch)]).is_followed is not False:
+                followed += batch
             written += len(batch)
         for folder, keys in folders:
             kv_folder_copy.write(console, folder, keys)
@@ -376,11 +395,14 @@ def _write_all(
     except (errors.TiercastError, KeyboardInterrupt):
         console.message(f"the import stopped after writing {written} of {printing.count(total, 'key')}")
         raise
+    return followed
 
 
-def _write(console: session.Session, batch: Sequence[ImportEntry]) -> None:
-    if not kv_requests.write_if_unchanged(console, [(pair.key, pair.found, pair.value) for pair in batch]).succeeded:
+def _write(console: session.Session, batch: Sequence[ImportEntry]) -> api_kv.Done:
+    done = kv_requests.write_if_unchanged(console, [(pair.key, pair.found, pair.value) for pair in batch])
+    if not done.succeeded:
         raise errors.ConflictError(
             "another client changed a key during the import",
             hint="run the import again; keys that were already written are skipped",
         )
+    return done

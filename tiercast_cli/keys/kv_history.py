@@ -14,7 +14,7 @@ from tiercast.common import durations, key_names, limits, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_listing, kv_requests
+from tiercast_cli.keys import kv_listing, kv_published, kv_requests
 from tiercast_cli.keys.settings import kv_changes, kv_rewind, kv_schemas, kv_sites, kv_stages
 
 RECENT = 100  # changes of a prefix, unless --limit is given
@@ -107,7 +107,7 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
 
     For a deleted key, the command restores the last value. With --prefix or a time, it shows the difference, asks for
     confirmation, and writes one transaction. If somebody changes a key in the meantime, nothing is written and the exit
-    code is 4. --prefix also restores the schema and the sections of an owned folder. --wait, --stages and
+    code is 4. --prefix also restores the schema and the sections of an owned folder. Waiting, --stages and
     --auto-revert work as for `kv apply`.
     """
     console, review = session.current(), kv_changes.Review(**fields)
@@ -127,7 +127,6 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
 def _revert_key(
     console: session.Session, key: str, to: int | None, if_revision: int | None, review: kv_changes.Review
 ) -> int:
-    form, wait_s = review.form, review.wait_s
     found = key_requests.read_history_blocking(console.client(), key, limits.KV_HISTORY_ENTRIES, prefix=False)
     if not found.entries:
         raise key_requests.no_history_error(key, found)
@@ -136,13 +135,11 @@ def _revert_key(
     target = _previous_value(key, found) if to is None else _value_at(key, found.entries, to)
     newest = found.entries[0]
     is_same = bool(found.mod_revision) and newest.type == "put" and newest.data == target.data
-    schemas = kv_schemas.read(console, key) if review.dry_run or wait_s is not None else kv_schemas.Schemas()
-    plan = kv_changes.Plan(key_names.absolute(key), schemas)
     if review.dry_run:
+        plan = kv_changes.Plan(key_names.absolute(key), kv_schemas.read(console, key))
         stored = kv_changes.read_keys(console, key, prefix=False).items.get(key_requests.key_bytes(target))
         plan.changes += [] if is_same else [kv_changes.KeyChange(key_requests.key_bytes(target), stored, target.data)]
         return kv_changes.review_and_write(console, plan, lambda: plan, review)
-    kv_changes.check_wait(console, plan, review)
     lease = newest.lease if target.lease and found.mod_revision else 0
     name = key_requests.to_base64(key_requests.key_bytes(target))
     content = {
@@ -151,7 +148,7 @@ def _revert_key(
         "encoding": "base64",
     }
     answer = kv_requests.post(console, "txn", content)
-    if not (done := answer.as_(kv.Done)).succeeded:
+    if not answer.as_(kv.Done).succeeded:
         raise _changed_error(key)
     console.message(f"restored the value of revision {target.revision}")
     if is_same:
@@ -159,10 +156,7 @@ def _revert_key(
     code = exits.Exit.CHANGES if review.detailed_exitcode and not is_same else exits.Exit.OK
     if target.lease and not lease:
         console.message("warning: that value had a TTL or a lease, but the key now does not expire")
-    if wait_s is not None:
-        return kv_changes.await_change(console, plan, done, review, {}) or code
-    console.say(printing.format_structured(form, answer.body) or f"revision {done.revision}")
-    return code
+    return kv_published.finish_write(console, key, review.wait, review.form, msgspec.json.decode(answer.body)) or code
 
 
 def _warn_of_same_value(console: session.Session, key: str, entries: Sequence[kv.HistoryEntry]) -> None:

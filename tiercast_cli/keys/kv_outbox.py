@@ -24,6 +24,8 @@ from tiercast_cli.keys import kv_lock, kv_programs, kv_published, kv_requests, w
 if TYPE_CHECKING:
     from tiercast import leases
 
+_NAMED = 20  # servers in one message
+
 
 def read_value(console: session.Session, value: str | None, max_bytes: int) -> bytes:
     """Return the argument VALUE, or standard input if it is omitted or `-`. Raises `TooLargeError`, and
@@ -68,7 +70,7 @@ def warn_of_offline_reporters(console: session.Session, reporters: Sequence[kv.R
         if not one.online
     }
     if offline:
-        listed = wording.listing([f"{server} ({age})" for server, age in offline.items()], kv_published.NAMED)
+        listed = wording.listing([f"{server} ({age})" for server, age in offline.items()], _NAMED)
         console.message(f"the values of these servers may be out of date: {listed}")
 
 
@@ -90,7 +92,8 @@ def warn_of_offline_reporters(console: session.Session, reporters: Sequence[kv.R
     ),
 )
 @kv_published.local_write_options
-@kv_published.wait_options
+@click.option("--wait", "waits", is_flag=True, help="Wait until the coordinator has committed the entry.")
+@click.option("--timeout", type=options.Duration(), help="Wait, but no longer than this time [default: 60s].")
 @printing.output_option("plain", "json", "yaml")
 @yes_option.accepted
 def send(  # noqa: PLR0913 the options of the command
@@ -99,7 +102,8 @@ def send(  # noqa: PLR0913 the options of the command
     form: str,
     *,
     socket: str | None,
-    wait_s: float | None,
+    waits: bool,
+    timeout: float | None,
     sender_id: str | None = None,
     retry_s: float | None = None,
 ) -> int:
@@ -114,6 +118,7 @@ def send(  # noqa: PLR0913 the options of the command
     if socket is None:
         raise errors.UsageError("only a server can send entries", hint="run the command on the server, with --local")
     data = read_value(session.current(), value, limits.OUTBOX_ENTRY_BYTES)
+    wait_s = kv_requests.Wait().timeout_s if waits and timeout is None else timeout
     return _print_write_result(
         local_socket.send(socket, prefix, data, wait_s or 0.0, sender_id, retry_s), "send", wait_s, form
     )

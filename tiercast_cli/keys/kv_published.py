@@ -1,7 +1,6 @@
-"""The options of `tiercast kv` for published keys: `--local` for reads and watches, and `--wait` for writes."""
+"""The parts of `tiercast kv` that concern the readers of keys: the option `--local`, and the wait after a write."""
 
 import functools
-import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -10,13 +9,12 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import durations, limits, wording
+from tiercast.common import durations, limits
 from tiercast.connection import key_requests, local_socket
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
-
-WAIT_S = 60.0
-NAMED = 20  # servers in one message
+from tiercast_cli.keys import kv_requests
+from tiercast_cli.keys.settings import kv_readers
 
 
 def local_options(command: Callable[..., int]) -> Callable[..., int]:
@@ -57,37 +55,76 @@ def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Call
     return wrapped
 
 
-_WAIT_HELP = (
-    "Wait until every reachable server has stored a published key or, with --local, until the coordinator has "
-    "committed the write."
-)
+def wait_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Add the options for the wait after a write. The command receives them as `wait`, or None for `--no-wait`."""
 
-
-def wait_options(command: Callable[..., int], text: str = _WAIT_HELP, default: str = "60s") -> Callable[..., int]:
-    """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
-    `wait_s`, or None without `--wait`.
-    """
-
-    @click.option("--wait", "waits", is_flag=True, help=text)
+    @click.option(
+        "--wait/--no-wait",
+        "waits",
+        default=None,
+        help="Wait until every reachable server has stored the write, and every program that reports on it has "
+        "answered [default: wait].",
+    )
     @click.option(
         "--timeout",
         type=options.Duration(),
-        default=None,
-        help=f"With --wait, stop waiting after this time [default: {default}].",
+        help="Stop waiting after this time [default: 60s, and longer while programs restart].",
+    )
+    @click.option(
+        "--min-programs",
+        type=click.IntRange(0),
+        default=0,
+        metavar="N",
+        help="Fail unless at least this many programs confirm the settings.",
     )
     @functools.wraps(command)
-    def wrapped(*, waits: bool, timeout: float | None, **arguments: object) -> int:
-        if timeout is not None and not waits:
-            raise errors.UsageError("--timeout requires --wait")
-        return command(wait_s=(WAIT_S if timeout is None else timeout) if waits else None, **arguments)
+    def wrapped(*, waits: bool | None, timeout: float | None, min_programs: int, **arguments: object) -> int:
+        wait = kv_requests.Wait(is_explicit=bool(waits or min_programs), min_programs=min_programs)
+        if timeout is not None:
+            wait = wait._replace(timeout_s=timeout, has_default_timeout=False)
+        if waits is False and wait != kv_requests.Wait():
+            raise errors.UsageError("--timeout and --min-programs cannot be used with --no-wait")
+        return command(wait=None if waits is False else wait, **arguments)
 
     return wrapped
 
 
-def has_default_timeout() -> bool:
-    """Return whether the running command has the `wait_options`, and was not given `--timeout`."""
-    context = click.get_current_context()
-    return context.get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
+def local_wait_s(wait: kv_requests.Wait | None) -> float | None:
+    """Return how long a write with `--local` waits for the coordinator. It must work offline, so only on request."""
+    if wait is not None and wait.min_programs:
+        raise errors.UsageError("--min-programs cannot be used with --local")
+    return wait.timeout_s if wait is not None and (wait.is_explicit or not wait.has_default_timeout) else None
+
+
+def finish_write(  # noqa: PLR0913 every command that writes ends here
+    console: session.Session,
+    prefix: str,
+    wait: kv_requests.Wait | None,
+    form: str,
+    fields: dict[str, Any],
+    *,
+    text: str | None = None,
+    is_single: bool = False,
+) -> int:
+    """Print the result of a write, wait for whatever depends on it, and return the exit code.
+
+    `fields` are the structured result, with those of `kv.Done` if something was written. `text` replaces the revision
+    as the plain result. `is_single` marks a put or a deletion, which a failover must not delay if it is ordinary data.
+    """
+    if text is None:
+        text = f"revision {fields['revision']}" if fields["revision"] else ""
+    if text and form == "plain":
+        console.say(text)
+    if wait is not None:
+        if wait.is_explicit or fields.get("is_followed", not is_single):
+            return kv_readers.await_programs(console, prefix, wait, form, fields)
+        if "is_followed" not in fields:
+            console.message(
+                "note: not waiting for programs, because the coordinator has just started or is of an older release, "
+                "and cannot say whether there are any; --wait waits anyway"
+            )
+    printing.print_structured(console, form, msgspec.json.encode(fields))
+    return exits.Exit.OK
 
 
 def reject_rev_with_local(revision: int | None) -> None:
@@ -153,41 +190,3 @@ def _missed_events(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[
         if key not in current
     )
     return [*(event for key, event in current.items() if known.get(key) != event.item), *deleted]
-
-
-def require_published(console: session.Session, key: str, timeout_s: float = math.inf) -> None:
-    """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
-    key_requests.check_published(console.client(), key, timeout_s)
-
-
-def await_delivery(
-    console: session.Session, key: str, done: kv.Done, wait_s: float, form: str, fields: dict[str, Any] | None = None
-) -> int:
-    """Wait until the reachable servers have stored a newly written key, print the result, and return the exit code.
-    `fields` are added to a structured result.
-    """
-    if form == "plain":
-        console.say(f"revision {done.revision}")
-    try:
-        state = key_requests.wait_for_delivery_blocking(
-            console.client(), key, done.revision, wait_s, console.clock.monotonic
-        )
-    except errors.TiercastError:
-        console.message(
-            f"the key was written at revision {done.revision}, but its delivery to the servers could not be checked"
-        )
-        raise
-    whole: dict[str, Any] = (fields or {}) | msgspec.to_builtins(done) | {"delivery": state}
-    console.say(
-        printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(describe_delivery(state, wait_s))
-    )
-    return exits.Exit.TIMED_OUT if state.waiting else exits.Exit.OK
-
-
-def describe_delivery(state: kv.Delivery, wait_s: float) -> Iterator[str]:
-    total = state.confirmed + len(state.waiting) + len(state.offline)
-    yield f"stored on {state.confirmed} of {wording.count(total, 'server')}"
-    if state.offline:
-        yield f"offline, will catch up after reconnecting: {wording.listing(state.offline, NAMED)}"
-    if state.waiting:
-        yield f"not confirmed after {durations.format_duration(wait_s)}: {wording.listing(state.waiting, NAMED)}"

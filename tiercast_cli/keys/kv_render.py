@@ -42,7 +42,7 @@ from tiercast_cli.keys import kv_programs, kv_published
     metavar="FOLDER",
     callback=options.not_empty,
     help="With --watch, confirm the settings in this folder after each reload. If the template, the check or COMMAND "
-    "fails, reject them, which fails `kv apply --wait` and reverts a staged change.",
+    "fails, reject them, which fails `kv apply` and reverts a staged change.",
 )
 @kv_published.local_options
 @options.system

@@ -4,7 +4,7 @@ import functools
 import os
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from tiercast import errors
 from tiercast.api import kv as api_kv
@@ -14,6 +14,20 @@ from tiercast_cli.console import exits, session
 
 AGAIN_S = 1.0
 _Result = TypeVar("_Result")
+
+
+class Wait(NamedTuple):
+    """How a command waits for the servers and the programs after its write."""
+
+    timeout_s: float = 60.0
+    has_default_timeout: bool = True
+    is_explicit: bool = False
+    """Whether the command line asks for the wait, whose result is then a part of the command's output."""
+    min_programs: int = 0
+    site: str = ""
+    """Wait only for the programs at this site."""
+    remedy: str = ""
+    """How to undo a write at that site, where a rewind of the folder would also undo the changes of other sites."""
 
 
 def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:

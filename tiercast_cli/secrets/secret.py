@@ -38,7 +38,6 @@ SECRETS = "/api/admin/v1/secrets"
 GENERATED_CHARACTERS = limits.SECRET_GENERATED_CHARACTERS
 NAMED_PROGRAMS = 10
 _FOLLOWING = "a running program reads a new value within 30 seconds after the value has become current"
-_NOT_AWAITED = f"{_FOLLOWING}; only --wait without a value waits for these programs"
 _PROGRAMS = "programs"
 _REMOVAL = "without the secret, a program may fail to start, or start with a default value"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f]")
@@ -52,9 +51,10 @@ _change_options = options.combine(
         show_default=True,
         is_flag=False,
         flag_value=_PROGRAMS,
-        help="Choose which servers must be ready before the command exits. With `programs` or without a value, wait "
-        "for the reachable servers, and for the programs that read the secret as a setting.",
+        help="Choose which servers must be ready before the command exits. Every level but `none` also waits for the "
+        "programs that read the secret as a setting. `programs`, or no value, means `reachable`.",
     ),
+    click.option("--no-wait", is_flag=True, help="Exit as soon as the value is stored, as with `--wait none`."),
     options.timeout,
     options.message,
     options.yes,
@@ -75,7 +75,7 @@ def secret() -> None:
 @secret.command(
     epilog=options.examples(
         "tiercast secret put db/b001",
-        "tiercast secret put db/b001 --generate --wait",
+        "tiercast secret put db/b001 --generate",
         "tiercast secret put tls/key --from-file shop.key --stages 1,10%,rest",
     )
 )
@@ -112,7 +112,6 @@ def put(
         raise errors.UsageError("--generate and --from-file cannot be used together")
     rollout = rollout_options.pop_request_fields(option_values)
     choice, awaits_programs = _read_choice(option_values)
-    consequence = _FOLLOWING if awaits_programs or choice.dry_run else _NOT_AWAITED
     client = console.client()
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
@@ -124,9 +123,10 @@ def put(
     is_used = stored.applied or (stored.programs and stored.programs.uses)
     console.message(f"{name} {verb} version {stored.version}" + ("" if is_used else "; no role uses it yet"))
     if not stored.unchanged or (stored.programs and any(use.state != "current" for use in stored.programs.uses)):
-        _name_programs(console, stored.programs, consequence)
+        _name_programs(console, stored.programs, _FOLLOWING)
     deadline = console.clock.monotonic() + choice.timeout
-    if (code := _wait_for_rollout(console, sender, answer, stored.applied, choice)) or not awaits_programs:
+    code = _wait_for_rollout(console, sender, answer, stored.applied, choice)
+    if code or not awaits_programs or not (stored.unchanged or secret_wait.may_have_programs(stored.programs)):
         return code
     return secret_wait.await_programs(console, {name: stored.version}, stored.programs, deadline)
 
@@ -149,13 +149,12 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     """
     console, rollout = session.current(), rollout_options.pop_request_fields(option_values)
     choice, awaits_programs = _read_choice(option_values)
-    consequence = _FOLLOWING if awaits_programs or choice.dry_run else _NOT_AWAITED
     request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     if is_reviewed := console.terminal and not (choice.yes or choice.dry_run):
         preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
         predicted = None if preview.applied is None else preview.applied.forecast
         _print_forecast(console, predicted)
-        _name_programs(console, preview.programs, consequence)
+        _name_programs(console, preview.programs, _FOLLOWING)
         if not review.confirm_action(console, f"rotate {_format_names(preview.secrets)}", predicted):
             return exits.Exit.OK
     sender = change.ChangeSubmitter(console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE)
@@ -166,10 +165,10 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
     if unused := [row.name for row in rotated.secrets if not row.in_use]:
         console.message(f"no role uses {wording.listing(unused)}")
     if not is_reviewed:
-        _name_programs(console, rotated.programs, consequence)
+        _name_programs(console, rotated.programs, _FOLLOWING)
     deadline = console.clock.monotonic() + choice.timeout
     code = _wait_for_rollout(console, sender, answer, rotated.applied, choice, is_reviewed=is_reviewed)
-    if code or not awaits_programs:
+    if code or not awaits_programs or not secret_wait.may_have_programs(rotated.programs):
         return code
     versions = {row.name: row.version for row in rotated.secrets}
     return secret_wait.await_programs(console, versions, rotated.programs, deadline)
@@ -178,9 +177,11 @@ def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN
 def _read_choice(option_values: dict[str, Any]) -> tuple[review.ChangeOptions, bool]:
     """Return the options for the servers, and whether the command then waits for programs."""
     values = {**option_values, "if_revision": None, "allow_removals": None}
-    if wants_programs := values["level"] == _PROGRAMS:
+    if values.pop("no_wait"):
+        values["level"] = rollout_wait.Level.NONE
+    elif values["level"] == _PROGRAMS:
         values["level"] = rollout_wait.Level.REACHABLE
-    return msgspec.convert(values, review.ChangeOptions), wants_programs and not values["dry_run"]
+    return msgspec.convert(values, review.ChangeOptions), values["level"] != "none" and not values["dry_run"]
 
 
 def _name_programs(console: session.Session, programs: secrets.Programs | None, consequence: str) -> None:

@@ -22,13 +22,17 @@ def describe_use(use: secrets.ProgramUse) -> str:
     return wording.escape_line_breaks(f"{use.program} on {wording.listing(use.hosts, total=use.host_count)}{processes}")
 
 
+def may_have_programs(programs: secrets.Programs | None) -> bool:
+    return programs is not None and bool(programs.uses or programs.omitted or programs.collecting_s)
+
+
 def await_programs(
     console: session.Session, versions: Mapping[str, int], before: secrets.Programs | None, deadline: float
 ) -> int:
     """Wait for these versions of secrets until a monotonic time, print the result, and return the exit code. `before`
     has the programs at the time of the change.
     """
-    poller, uses = polling.Poller(console, console.client(), is_quiet=True), before.uses if before else ()
+    poller, uses = polling.Poller(console, console.client()), before.uses if before else ()
     reporting: set[str] = set()
     while True:
         reporting |= {use.program for use in uses if use.version}
@@ -40,12 +44,11 @@ def await_programs(
                 console.message("  hint: `tiercast kv readers` shows the reason; keep the old password valid")
                 return exits.Exit.FAILED
             if not (awaited := _describe_awaited(found, versions, reporting)):
-                _print_success(console, uses, reporting)
-                return exits.Exit.OK
+                return _conclude(console, uses, reporting)
         if (left_s := deadline - console.clock.monotonic()) <= 0:
             console.message(f"error: the new value is stored, but the command has timed out waiting for {awaited}")
             return exits.Exit.TIMED_OUT
-        poller.report(f"waiting for {awaited}")
+        poller.report(f"waiting for {awaited} (usually up to 30 s, and longer while programs restart)")
         console.sleep(min(PAUSE_S, left_s))
 
 
@@ -76,16 +79,20 @@ def _describe_awaited(found: secrets.Programs, versions: Mapping[str, int], repo
     return names or _list(map(_describe, found.unconfirmed)) or collecting
 
 
-def _print_success(console: session.Session, uses: Iterable[secrets.ProgramUse], reporting: set[str]) -> None:
+def _conclude(console: session.Session, uses: Iterable[secrets.ProgramUse], reporting: set[str]) -> int:
+    """Print the result of a wait in which no program is left to wait for, and return the exit code."""
     current, unknown = [one for one in uses if one.version], [one for one in uses if not one.version]
-    if current:
-        console.message(f"confirmed by {_list(map(describe_use, current))}")
-    else:
-        console.message("warning: no program has confirmed the new value")
+    gone = _list(sorted(reporting - {one.program for one in current}))
     if unknown:
         console.message(f"warning: not awaited, because they report no versions: {_list(map(describe_use, unknown))}")
-    if gone := reporting - {one.program for one in current}:
-        console.message(f"warning: not awaited, because they no longer report the secret: {_list(sorted(gone))}")
+    if gone and not current:
+        console.message(f"error: the new value is stored, but no program has confirmed it, and {gone} left meanwhile")
+        return exits.Exit.FAILED
+    if current:
+        console.message(f"confirmed by {_list(map(describe_use, current))}")
+    if gone:
+        console.message(f"warning: not awaited, because they no longer report the secret: {gone}")
+    return exits.Exit.OK
 
 
 def _describe(process: secrets.Unconfirmed) -> str:

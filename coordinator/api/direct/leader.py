@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from coordinator.api.direct import backend, shortcut
-from coordinator.keys import single_keys, streams
+from coordinator.keys import followers, single_keys, streams
 from coordinator.mic import dispatch, service
 from coordinator.request import context
 from coordinator.settings import readers as kv_readers
@@ -72,7 +72,7 @@ class Leader:
             return False
 
     def disconnect(self, connection: str, *, by_client: bool) -> None:
-        table = self._ctx.component(kv_readers.Reports).table
+        table = self._ctx.component(followers.Reports).table
         table.disconnect(connection, by_client=by_client, now=self._ctx.clock.monotonic())
 
     def count(self, verb: str, code: str) -> None:

@@ -8,7 +8,7 @@ problems.
 from collections import Counter
 from collections.abc import Iterator
 
-from coordinator.keys import limit_usage, streams
+from coordinator.keys import followers, limit_usage, streams
 from coordinator.keys.outbox import backlogs, untaken
 from coordinator.programs import role_lookup
 from coordinator.programs.jobs import listing
@@ -18,7 +18,6 @@ from coordinator.releases.rollout.reports import overview
 from coordinator.request import context, health, rollout_history, server_requests
 from coordinator.restarts import restart_status
 from coordinator.servers import unplaced
-from coordinator.settings import readers
 from coordinator.state import failover, server_counts
 from coordinator.status import lists, machines
 from coordinator.status.problems import of_settings, of_system, of_tokens, tracking
@@ -177,7 +176,7 @@ def _of_problems(ctx: context.RequestContext) -> Iterator[measurements.Family]:
             for one in found
         ],
     )
-    if not readers.collecting_s(ctx):
+    if not followers.collecting_s(ctx):
         rejections = of_settings.find_rejections(ctx, {one.id for one in found})
         yield metric_catalogue.value("settings_rejections", sum(map(len, rejections.values())))
 

@@ -3,10 +3,10 @@
 from collections.abc import Collection
 from typing import NamedTuple
 
+from coordinator.keys import followers
 from coordinator.keyspace.sites import evaluation
 from coordinator.keyspace.stages import observations, record, selection
 from coordinator.request import context
-from coordinator.settings import readers as kv_readers
 from coordinator.settings import server_readers, site_readers
 from coordinator.state import holds
 from tiercast.api import readers
@@ -51,7 +51,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         incomplete=survey.incomplete_servers(),
         frozen=set(ctx.state.document.sites) if is_system_frozen(ctx) else _find_freezes(ctx),
         is_system_frozen=is_system_frozen(ctx),
-        lacks_clients=question.includes_clients and kv_readers.collecting_s(ctx) > 0,
+        lacks_clients=question.includes_clients and followers.collecting_s(ctx) > 0,
         offline_sites=_find_sites_without(
             ctx, question.folder, question.sites, {*summary.offline_servers, *summary.waiting_servers}
         ),
@@ -92,7 +92,7 @@ def _list_prefixes(placed: expansion.PlacedRole) -> list[str]:
 
 
 async def _list_clients(ctx: context.RequestContext, folder: str, revision: int) -> list[readers.Reader]:
-    table, folders = ctx.component(kv_readers.Reports).table, {}
+    table, folders = ctx.component(followers.Reports).table, {}
     for name in table.folders(folder):
         folders[name] = reader_table.summarize((await ctx.store.scan(name.encode())).items, revision)
     table.expire(now := ctx.clock.monotonic())

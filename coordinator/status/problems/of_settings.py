@@ -7,8 +7,8 @@ import collections
 import shlex
 from collections.abc import Container, Iterator, Mapping
 
+from coordinator.keys import followers
 from coordinator.request import context
-from coordinator.settings import readers as kv_readers
 from coordinator.settings import site_readers
 from coordinator.status.problems import of_site_values, of_staged_settings, register, texts
 from tiercast.api import problems, readers
@@ -27,7 +27,7 @@ def find_rejections(ctx: context.RequestContext, open_ids: Container[str]) -> di
     """Return the lasting rejections by folder. Those in the parts of an owned folder count for that folder. If a
     folder's problem is open, every rejection counts, because a new leader does not know when it began.
     """
-    table, now, owned = ctx.component(kv_readers.Reports).table, ctx.clock.monotonic(), _owned_folders(ctx)
+    table, now, owned = ctx.component(followers.Reports).table, ctx.clock.monotonic(), _owned_folders(ctx)
     table.expire(now)
     found = collections.defaultdict(list)
     for entry, is_lasting in table.rejections(now):
@@ -52,7 +52,7 @@ def find_problems(ctx: context.RequestContext, known: Mapping[str, register.Entr
         seen.update(problem.id for problem in current)
         for problem in (entry.problem for key, entry in known.items() if key not in seen):
             is_reported = problem.kind == problems.SETTINGS and problem.code not in of_staged_settings.CODES
-            if is_reported and (age_s < kv_readers.COLLECTING_S or problem.code == FAILED_START):
+            if is_reported and (age_s < followers.COLLECTING_S or problem.code == FAILED_START):
                 yield problem
 
 

@@ -1,5 +1,6 @@
 """Runs commands as a team does in the drill for keys: with a token that has only the scopes for its own folders."""
 
+import functools
 import json
 import subprocess
 
@@ -30,6 +31,10 @@ class Team:
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "env": environment}
         return subprocess.run(command, timeout=self._system.within_s, check=False, **options)
 
+    @functools.cached_property
+    def _no_wait(self):
+        return ("--no-wait",) if "--no-wait" in self.kv("apply", "--help").stdout else ()
+
     def retry(self, *words, codes=(0,)):
         """Repeat a subcommand of `kv` until it exits with one of the codes."""
         runs = []
@@ -42,9 +47,11 @@ class Team:
         return runs[-1]
 
     def prepare_apply(self, name, prefix, text, schema):
-        """Save a settings file and its schema under a name, and return the words that apply them."""
+        """Save a settings file and its schema under a name, and return the words that apply them. The command waits
+        only if `--wait` follows.
+        """
         file, schema_file = (self._system.world.root / f"{name}.{kind}" for kind in ("yaml", "schema.json"))
         file.write_text(text, encoding="utf-8")
         schema_file.write_text(json.dumps(schema), encoding="utf-8")
         options = ("--schema", str(schema_file)) if self._system.has_owned_folders else ()
-        return ("apply", str(file), prefix, *options, "--prune", "--yes")
+        return ("apply", str(file), prefix, *options, "--prune", "--yes", *self._no_wait)

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from coordinator.settings import readers as kv_readers
+from coordinator.keys import followers
 from tests.support import conditions, direct_world, terminal
 from tiercast.api import base, readers, secrets
 from tiercast_cli.console import exits
@@ -138,7 +138,7 @@ def test_a_replica_that_is_down_needs_no_turn_and_keeps_the_last_ready_one_up(se
 
 
 def reported_turns(service):
-    table = service.system.mic.ctx.component(kv_readers.Reports).table
+    table = service.system.mic.ctx.component(followers.Reports).table
     return [entry.ack.turn for entry in list(table.by_folder[f"/kv/{service.folder}"].values())]
 
 

@@ -1,4 +1,4 @@
-"""`secret put --wait` with a real coordinator, and with programs that read the secret as a setting."""
+"""`secret put` with a real coordinator, and with programs that read the secret as a setting."""
 
 import contextlib
 import os
@@ -43,7 +43,7 @@ def store(system, name, value):
 
 
 def put_and_wait(system, name, value):
-    command = [installation.command(), "secret", "put", name, "--wait"]
+    command = [installation.command(), "secret", "put", name]
     return subprocess.run(command, input=value, env=environment(system), capture_output=True, text=True, check=False)
 
 

@@ -7,6 +7,7 @@ import threading
 import msgspec
 import pytest
 
+from coordinator.keys import followers
 from coordinator.settings import readers as coordinator_readers
 from coordinator.state import token_table
 from tests.support import conditions, direct_world
@@ -69,7 +70,7 @@ def test_a_wait_gives_up_early_only_on_a_program_that_has_disconnected_and_stays
     monkeypatch.setattr(readers, "ATTEMPT_S", 0.0)
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
         conditions.until(lambda: system.mic.ctx.component(token_table.TokenTable).records)
-        table, revision = system.mic.ctx.component(coordinator_readers.Reports).table, client.put("shop/size", "1")
+        table, revision = system.mic.ctx.component(followers.Reports).table, client.put("shop/size", "1")
         killed, moved, slow = (report(name, 1) for name in ("killed", "moved", "slow"))
         killed.socket.close()
         moved.socket.close()

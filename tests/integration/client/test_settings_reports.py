@@ -17,7 +17,7 @@ import pydantic
 import pytest
 
 import tiercast
-from coordinator.settings import readers as coordinator_readers
+from coordinator.keys import followers
 from tests.support import conditions, direct_world, installation
 from tiercast import aio, errors, transport
 from tiercast.api import base, people, readers, secrets
@@ -215,7 +215,7 @@ def test_a_program_reports_to_a_new_leader_without_waiting_for_its_period(system
     await_states(system, folder, "current")
     conditions.until(lambda: client._api.channel._slots[None].connection._exchanges)
     system.portal.call(system.stop_listening)
-    received = system.mic.ctx.component(coordinator_readers.Reports)
+    received = system.mic.ctx.component(followers.Reports)
     received.table = type(received.table)()
     system.portal.call(system.listen)
     await_states(system, folder, "current")

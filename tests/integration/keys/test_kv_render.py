@@ -340,12 +340,12 @@ def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp
     template = nginx_template(tmp_path).replace('key("flags/port", 8080) | int', 'key("flags/web/port")')
     options = ("--acknowledge", "flags/web", "--check", "nginx -e stderr -t -c {file} -p .")
     with world.client.lock("flags/web/deploy"), watching(tmp_path, template, *options, "--", "cp", "out", "loaded"):
-        assert apply_port(world, tmp_path, "8091", "--wait", "--min-programs", "1").code == 0
+        assert apply_port(world, tmp_path, "8091", "--min-programs", "1").code == 0
         assert ":8091;" in (tmp_path / "loaded").read_text()
         rejected = apply_port(world, tmp_path, "80 oops", "--wait")
         assert (rejected.code, "oops" in (tmp_path / "messages").read_text()) == (5, True)
         assert re.search(r"rejected by out on .*: the check of out exited with code 1\n", rejected.out)
-        assert apply_port(world, tmp_path, "8092", "--wait").code == 0
+        assert apply_port(world, tmp_path, "8092").code == 0
         assert apply_port(world, tmp_path, "80 oops", "--auto-revert").code == 5
         assert succeed(world, "kv", "get", "flags/web/port").strip() == "8092"
         assert apply_port(world, tmp_path, "8092", "--wait", "--min-programs", "1").code == 0

@@ -206,8 +206,8 @@ def test_put_with_wait_returns_once_every_server_has_the_value(system):
     assert response["revision"] == delivery["revision"]
     assert 0 <= response["age_s"] < 60
     system.run("kv", "get", "sites/south/tax", *local, code=exits.Exit.USAGE)
-    system.run("kv", "put", "private/x", "1", "--wait", code=exits.Exit.USAGE)
-    assert system.client.get("private/x") is None
+    assert json.loads(system.run("kv", "put", "flags/x", "on", "-o", "json"))["delivery"]["confirmed"] == 4
+    assert "delivery" not in json.loads(system.run("kv", "put", "private/x", "1", "-o", "json"))
 
 
 @pytest.mark.parametrize("is_deleted_first", [False, True])

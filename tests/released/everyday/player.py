@@ -71,6 +71,8 @@ class Player:
         self._service: subprocess.Popen[str] | None = None
         self._revisions: list[int] = []
         self._keys: dict[str, str] = {}
+        self._no_wait = ("--no-wait",) if "--no-wait" in running.do("kv", "put", "--help").out else ()
+        """The upgrade step for scripts that rely on a write that does not wait. A later `--wait` overrides it."""
         self._directory.mkdir()
         shutil.copyfile(PROGRAM, self._directory / PROGRAM.name)
         for name, script in SCRIPTS.items():
@@ -87,11 +89,11 @@ class Player:
     def replace_keys(self, keys: list[str]) -> None:
         """Make the folder equal to that of the other version, except for the union, which may be incomplete."""
         wanted = dict(one.split("=", 1) for one in keys if not one.startswith("storage/"))
-        self._system.do("kv", "del", f"{self._folder}storage/", "--prefix", "--yes", codes=(0, 1))
+        self._system.do("kv", "del", f"{self._folder}storage/", "--prefix", "--yes", *self._no_wait, codes=(0, 1))
         for name in self._keys.keys() - wanted.keys():
-            self._system.do("kv", "del", self._folder + name, codes=(0, 1))
+            self._system.do("kv", "del", self._folder + name, *self._no_wait, codes=(0, 1))
         for name, text in wanted.items() - self._keys.items():
-            self._system.do("kv", "put", self._folder + name, text)
+            self._system.do("kv", "put", self._folder + name, text, *self._no_wait)
         self._describe()
 
     def close(self) -> None:
@@ -101,15 +103,15 @@ class Player:
     # --- steps --------------------------------------------------------------------------------------------------------
 
     def command(self, *words: str, given: str = "") -> dict[str, Any]:
-        ran = self._system.run(*words, "-o", "json", given=given)
+        ran = self._system.run(*words[:2], *self._no_wait, *words[2:], "-o", "json", given=given)
         if "no such option" in ran.stderr.lower():  # both versions would agree on that
             raise system.WrongError(str(ran))
         return {"exit": ran.code, "json": _stabilise(json.loads(ran.out or "null"))}
 
     def change_secret(self, *words: str, given: str = "") -> None:
         """A key changes too, because the programs would otherwise take up to 25 s to notice."""
-        self._system.do(*words, given=given)
-        self._system.do("kv", "put", f"{self._folder}rotations", len(self._revisions))
+        self._system.do(*words, *(self._no_wait if words[1] == "put" else ()), given=given)
+        self._system.do("kv", "put", f"{self._folder}rotations", len(self._revisions), *self._no_wait)
 
     def start_program(self, model: str, *flags: str) -> dict[str, Any]:
         process = self._start(system.python_of(self._system.program_of()), PROGRAM.name, self._folder, model, *flags)

@@ -44,7 +44,7 @@ class _Input(NamedTuple):
 
 @click.command(
     epilog=options.examples(
-        "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune --wait",
+        "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune",
         "tiercast kv apply base.yaml till/ --sites sites.yaml --prune --dry-run --detailed-exitcode",
         "tiercast kv apply base.yaml till/ --yes --stages label:ring=pilot,10%,rest --stage-time 2m",
     )
@@ -69,8 +69,8 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     sections and the schema in one transaction. If the difference has changed in the meantime, nothing is written and
     the exit code is 4. To get a first FILE, run `tiercast kv export PREFIX -o yaml`.
 
-    With --wait in an owned folder, the exit code is 5 if a program rejects the settings, and 6 if a program or a
-    reachable server has not answered. In any other folder, --wait works as for `kv put`.
+    The command then waits until every reachable server has stored the keys, and the programs that report on them have
+    answered. The exit code is 5 if a program rejects the settings, and 6 after the timeout.
 
     With --stages or --auto-revert, the coordinator drives the change, and the command follows it. The exit code is 5
     if the change is rejected or goes back, 6 if it goes back after a timeout, and 11 if another write supersedes it.

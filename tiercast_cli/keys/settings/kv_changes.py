@@ -22,7 +22,7 @@ from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_published, kv_requests
-from tiercast_cli.keys.settings import kv_checks, kv_readers, kv_schemas, kv_stages, site_text
+from tiercast_cli.keys.settings import kv_checks, kv_schemas, kv_stages, site_text
 from tiercast_core.document import rollout_settings, upward_keys
 from tiercast_core.document.changes import text_rendering
 from tiercast_core.document.key_schemas import checking
@@ -103,10 +103,6 @@ class Plan:
         return not self.changes and self.schemas.change is None and not self.section_changes
 
     @property
-    def is_owned(self) -> bool:
-        return any(one.find_owner(self.prefix) for one in (self.schemas, self.schemas.resulting))
-
-    @property
     def old_schema(self) -> str | None:
         return self.schemas.own_text(self.schemas.change.prefix) if self.schemas.change else None
 
@@ -119,8 +115,7 @@ class Review:
     dry_run: bool
     detailed_exitcode: bool
     yes: bool
-    wait_s: float | None
-    min_programs: int = 0
+    wait: kv_requests.Wait | None
     stages: str | None = None
     stage_s: float | None = None
     auto_revert: bool = False
@@ -140,27 +135,13 @@ class Review:
         rollout_settings.check_stages(self.stage_list)
         if self.require_pilot and not any(one.startswith(("site:", "label:")) for one in self.stage_list):
             raise errors.UsageError("--require-pilot requires --stages with a stage site:NAME or label:KEY=VALUE")
-        if self.min_programs and self.wait_s is None:
-            raise errors.UsageError("--min-programs requires --wait")
 
 
 review_options: Final = options.combine(
     options.dry_run,
     click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are changes."),
     options.yes,
-    functools.partial(
-        kv_published.wait_options,
-        text="Wait until the programs that read an owned folder have answered, and until every reachable server has "
-        "stored published keys.",
-        default="60s, and longer while programs restart",
-    ),
-    click.option(
-        "--min-programs",
-        type=click.IntRange(0),
-        default=0,
-        metavar="N",
-        help="With --wait, fail unless at least this many programs confirm the settings.",
-    ),
+    kv_published.wait_options,
     click.option(
         "--stages",
         metavar="1,10%,rest",
@@ -254,7 +235,6 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
     for note in plan.notes:
         console.message(note)
     _check_size(plan.changes)
-    check_wait(console, plan, review)
     check_stages(console, plan, review)
     will_write = not plan.is_empty and not review.dry_run
     if review.form == "plain":
@@ -272,13 +252,10 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
         return _follow(console, plan, stage(is_dry_run=False), review, result) or code
     if plan.is_empty and (last := settle_stages(console, plan, review)):
         return _resume(console, plan, last, review, result)
-    done = _write(console, plan, make_plan, functools.partial(_commit, console)) if will_write else None
-    if review.wait_s is not None and not review.dry_run and (done is not None or plan.is_owned):
-        return await_change(console, plan, done, review, result) or code
-    result["revision"] = done and done.revision
-    if not printing.print_structured(console, review.form, msgspec.json.encode(result)) and will_write:
-        console.say(f"revision {result['revision']}")
-    return code
+    if will_write:
+        result |= msgspec.to_builtins(_write(console, plan, make_plan, functools.partial(_commit, console)))
+    wait = None if review.dry_run else review.wait
+    return kv_published.finish_write(console, plan.prefix, wait, review.form, result) or code
 
 
 def check_stages(console: session.Session, plan: Plan, review: Review) -> None:
@@ -347,8 +324,8 @@ def _resume(
     """Repeat the command of a staged change. If the change has failed, that passes only once its programs accept it."""
     if change.state == staged_changes.RUNNING:
         return _follow(console, plan, change, review, fields)
-    waiting = dataclasses.replace(review, wait_s=kv_published.WAIT_S if review.wait_s is None else review.wait_s)
-    if not (code := await_change(console, plan, None, waiting, fields)):
+    wait = review.wait or kv_requests.Wait()
+    if not (code := kv_published.finish_write(console, plan.prefix, wait, review.form, fields)):
         kv_stages.withdraw(console, change)
     return code
 
@@ -359,35 +336,9 @@ def _follow(
     """Follow a staged change to its end, and return the exit code."""
     change = kv_stages.follow(console, change, is_plain=review.form == "plain")
     fields |= {"staged": change, "revision": change.revision or None}
-    if not (code := kv_stages.exit_code(change)) and review.wait_s is not None:
-        return await_change(console, plan, None, review, fields)
-    printing.print_structured(console, review.form, msgspec.json.encode(fields))
-    if not code and change.revision and review.form == "plain":
-        console.say(f"revision {change.revision}")
-    return code
-
-
-def check_wait(console: session.Session, plan: Plan, review: Review) -> None:
-    """Raise `UsageError` if `--wait` would have nothing to wait for."""
-    if review.min_programs and not plan.is_owned:
-        hint = "give the folder a schema with `kv apply --schema`"
-        raise errors.UsageError("--min-programs requires an owned folder", hint=hint)
-    if review.wait_s is not None and not plan.is_owned:
-        if inside := [one.prefix.encode() for one in plan.schemas.stored if one.owned]:
-            console.message(f"warning: --wait waits for programs only if the prefix is in {list_keys(inside)}")
-        kv_published.require_published(console, plan.prefix, review.wait_s)
-
-
-def await_change(
-    console: session.Session, plan: Plan, done: kv.Done | None, review: Review, fields: dict[str, Any]
-) -> int:
-    """Carry out `--wait`, and return the exit code. `fields` are added to a structured result."""
-    assert review.wait_s is not None
-    if done is not None and not plan.is_owned:
-        return kv_published.await_delivery(console, plan.prefix, done, review.wait_s, review.form, fields)
-    fields |= {} if done is None else msgspec.to_builtins(done)
-    wait = kv_readers.Wait(review.wait_s, review.min_programs)
-    return kv_readers.await_programs(console, plan.prefix, wait, review.form, fields)
+    if code := kv_stages.exit_code(change):
+        printing.print_structured(console, review.form, msgspec.json.encode(fields))
+    return code or kv_published.finish_write(console, plan.prefix, review.wait, review.form, fields)
 
 
 def _check_size(changes: Sequence[KeyChange]) -> None:

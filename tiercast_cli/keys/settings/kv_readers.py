@@ -1,9 +1,12 @@
-"""Defines `tiercast kv readers`, and waits until the programs that read an owned folder have answered a change.
+"""Defines `tiercast kv readers`, and waits until the programs that read a folder have answered a change.
 
-Invariant: a wait succeeds only if the coordinator knows all programs, and none that reports has an older revision.
+Invariants:
+
+- A wait succeeds only if the coordinator knows all programs, and none that reports has an older revision.
+- If programs were awaited, a wait succeeds only if one has confirmed the change, or their servers have gone offline.
 """
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import click
 import msgspec
@@ -14,20 +17,12 @@ from tiercast.common import backoff, durations, key_names, wording
 from tiercast.connection import api_client, key_requests, polling, time_limits
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys import kv_requests
 from tiercast_cli.keys.settings import kv_stages, reader_text, rejection_hint, wait_deadline
 
 ASKING_S: Final = 3.0  # the coordinator may be asking the servers when the timeout ends
 PAUSE_FIRST_S, PAUSE_LIMIT_S = 0.25, 4.0  # between the requests for a state that the coordinator does not wait for
-
-
-class Wait(NamedTuple):
-    timeout_s: float
-    min_programs: int = 0
-    site: str = ""
-    """Wait only for the programs at this site."""
-    remedy: str = ""
-    """How to undo a write at that site, where a rewind of the folder would also undo the changes of other sites."""
+FIRST_POLL_S: Final = 0.1  # the first response shows which programs have to answer
 
 
 @click.command("readers", epilog=options.examples("tiercast kv readers shop/"))
@@ -56,45 +51,62 @@ def list_readers(prefix: str, form: str) -> int:
     return exits.Exit.OK
 
 
-def await_programs(console: session.Session, prefix: str, wait: Wait, form: str, fields: dict[str, Any]) -> int:
-    """Wait for the programs that read a part of an owned folder and, if it is published, for the servers. Print the
+def await_programs(
+    console: session.Session, prefix: str, wait: kv_requests.Wait, form: str, fields: dict[str, Any]
+) -> int:
+    """Wait for the programs that read the keys with a prefix and, if those are published, for the servers. Print the
     result, and return the exit code. `fields` describe the command's change, and have its `revision` if there was one.
     """
-    folder, written, now = prefix.rpartition("/")[0] + "/", fields["revision"] or 0, console.clock.monotonic
-    deadline = wait_deadline.Deadline(now(), wait.timeout_s, is_default=kv_published.has_default_timeout())
-    if written and form == "plain":
-        console.say(f"revision {written}")
+    prefix, written, now = key_names.absolute(prefix), fields["revision"] or 0, console.clock.monotonic
+    deadline = wait_deadline.Deadline(now(), wait.timeout_s, is_default=wait.has_default_timeout)
     try:
-        state = _poll(console, folder, wait, written, deadline)
+        state, awaited = _poll(console, prefix, wait, written, deadline)
         delivery = None
         if not wait.site:  # otherwise, `state` shows whether the site has stored the keys
             delivery = _await_servers(console, prefix, written or state.revision, deadline.at - now())
-    except errors.TiercastError:
-        console.message(
-            f"{f'revision {written} was written, but ' if written else ''}the programs could not be checked"
-        )
-        raise
-    lines = [
-        reader_text.summarise(state, written),
-        *reader_text.describe_programs(state, deadline.total_s),
-        *reader_text.describe_gaps(state, wait.site),
-        *(() if delivery is None else reader_text.describe_delivery(state, delivery, deadline.total_s)),
-    ]
+    except (errors.TiercastError, KeyboardInterrupt) as error:
+        text = f"{f'revision {written} was written, but ' if written else ''}the programs could not be checked"
+        if wait.min_programs or not (isinstance(error, errors.TiercastError) and _is_denied(error)):
+            console.message(text)
+            raise
+        console.message(f"warning: {text}: {error.message}")
+        printing.print_structured(console, form, msgspec.json.encode(fields))
+        return exits.Exit.OK
+    is_about_programs = reader_text.has_programs(state) or (wait.is_explicit and prefix.endswith("/"))
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
-    console.say(printing.format_structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
+    if not printing.print_structured(console, form, msgspec.json.encode(whole)):
+        lines = [reader_text.summarise(state, written), *reader_text.describe_programs(state, deadline.total_s)]
+        rest = state if is_about_programs else reader_text.without_programs(state, delivery)
+        lines = [*lines * is_about_programs, *reader_text.describe_gaps(rest, wait.site)]
+        for line in (*lines, *reader_text.describe_delivery(rest, delivery, deadline.total_s)):
+            (console.say if wait.is_explicit else console.message)(line)
     if state.rejected or state.callback_failed:
-        console.message(f"hint: {_advise(console, folder, state, written, wait.remedy)}")
+        console.message(f"hint: {_advise(console, prefix.rpartition('/')[0] + '/', state, written, wait.remedy)}")
         return exits.Exit.FAILED
     if any(wait.site in one.sites for groups in state.invalid_sites.values() for one in groups):
         return exits.Exit.FAILED
     if _is_incomplete(state) or state.overflow or (delivery is not None and delivery.waiting):
         return exits.Exit.TIMED_OUT
+    if not (code := _check_confirmations(console, state, wait, awaited)) and is_about_programs and not state.current:
+        console.message("warning: no program has confirmed these settings")
+    return code
+
+
+def _check_confirmations(
+    console: session.Session, state: readers.Readers, wait: kv_requests.Wait, awaited: dict[str, str]
+) -> int:
+    """Return the exit code of a wait in which no program has failed, and none is left to wait for."""
     if state.current < wait.min_programs:
         console.message(f"error: too few programs have confirmed: {state.current} (--min-programs {wait.min_programs})")
         return exits.Exit.TIMED_OUT
-    if not state.current:
-        console.message("warning: no program has confirmed these settings")
+    if not state.current and (gone := [name for name, at in awaited.items() if at not in state.offline_servers]):
+        console.message(f"error: no program has confirmed these settings, and {wording.listing(gone)} left meanwhile")
+        return exits.Exit.FAILED
     return exits.Exit.OK
+
+
+def _is_denied(error: errors.TiercastError) -> bool:
+    return api_client.code_of(error) == errors.NotAllowedError.code
 
 
 def _is_incomplete(state: readers.Readers) -> bool:
@@ -106,7 +118,7 @@ def _has_only_replaced_rejections(state: readers.Readers) -> bool:
     return 0 < state.rejected == sum(one.expires_s > 0 for one in state.readers) and not state.callback_failed
 
 
-def _may_improve(state: readers.Readers, wait: Wait, written: int, waited_s: float) -> bool:
+def _may_improve(state: readers.Readers, wait: kv_requests.Wait, written: int, waited_s: float) -> bool:
     """Return whether a complete list, for which the coordinator does not wait, can still turn into a success."""
     if state.rejected or state.callback_failed:
         has_failed_again = any(one.expires_s and one.age_s < waited_s for one in state.readers)
@@ -115,21 +127,24 @@ def _may_improve(state: readers.Readers, wait: Wait, written: int, waited_s: flo
 
 
 def _poll(
-    console: session.Session, folder: str, wait: Wait, written: int, deadline: wait_deadline.Deadline
-) -> readers.Readers:
-    """Return the final state, or the state at the timeout. An outage only ends the wait if it lasts until then."""
+    console: session.Session, prefix: str, wait: kv_requests.Wait, written: int, deadline: wait_deadline.Deadline
+) -> tuple[readers.Readers, dict[str, str]]:
+    """Return the final state or the state at the timeout, and the programs that were awaited, each with its server. An
+    outage only ends the wait if it lasts until the timeout.
+    """
     now = console.clock.monotonic
-    began, unlimited = now(), console.client()
-    poll_s, pauses_s = key_requests.FIRST_POLL_S, backoff.delays_s(PAUSE_FIRST_S, PAUSE_LIMIT_S)
+    began, unlimited, awaited, announced = now(), console.client(), dict[str, str](), 0.0
+    poll_s, pauses_s = FIRST_POLL_S, backoff.delays_s(PAUSE_FIRST_S, PAUSE_LIMIT_S)
     while True:
         left_s = max(0.0, deadline.at - now())
         client = time_limits.LimitedClient(unlimited, now, deadline.at + ASKING_S)
-        query = {"prefix": folder, "wait": f"{round(min(poll_s, left_s), 1):g}s"}
+        query = {"prefix": prefix, "wait": f"{round(min(poll_s, left_s), 1):g}s"}
         ask = key_requests.get("readers", query | ({"site": wait.site} if wait.site else {}))
         try:
             answer = client.call(msgspec.structs.replace(ask, timeout_s=poll_s + polling.SLACK_S))
         except errors.TiercastError as error:
-            if exits.of_code(api_client.code_of(error)) not in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}:
+            is_outage = exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
+            if not is_outage and api_client.code_of(error) != errors.BusyError.code:
                 raise
             if now() + kv_requests.AGAIN_S >= deadline.at:
                 raise errors.TimedOutError(f"timed out without a coordinator: {error.message}") from error
@@ -137,25 +152,29 @@ def _poll(
             console.sleep(kv_requests.AGAIN_S)
             continue
         deadline.observe(state := answer.as_(readers.Readers), now())
+        awaited |= reader_text.name_awaited(state)
         if _is_incomplete(state):
             if left_s <= poll_s and now() + PAUSE_FIRST_S >= deadline.at:
-                return state
+                return state, awaited
         elif now() >= deadline.at or not _may_improve(state, wait, written, now() - began):
-            return state
+            return state, awaited
+        if deadline.at > announced:
+            announced = deadline.at
+            console.message(reader_text.announce(state, deadline.at - now()))
         console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state, wait.site))))
         if not _is_incomplete(state) or left_s <= poll_s:
             console.sleep(min(next(pauses_s), max(0.0, deadline.at - now())))
-        poll_s = key_requests.POLL_S
+        poll_s = key_requests.FIRST_POLL_S if poll_s == FIRST_POLL_S else key_requests.POLL_S
 
 
 def _await_servers(console: session.Session, prefix: str, revision: int, left_s: float) -> kv.Delivery | None:
-    """Return None if the keys are not published."""
+    """Return None if the keys are not published, or the token may not ask; the list of programs has the servers."""
     try:
         return key_requests.wait_for_delivery_blocking(
             console.client(), prefix, revision, max(0.0, left_s), console.clock.monotonic
         )
     except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.UsageError.code:
+        if api_client.code_of(error) != errors.UsageError.code and not _is_denied(error):
             raise
     return None
 

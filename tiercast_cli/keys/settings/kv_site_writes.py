@@ -13,10 +13,9 @@ from tiercast import errors
 from tiercast.api import kv, site_values, staged_changes
 from tiercast.common import backoff, key_names
 from tiercast.connection import api_client, key_requests
-from tiercast_cli.console import exits, session
-from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_requests
-from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_readers, kv_schemas, kv_sites, site_text
+from tiercast_cli.console import session
+from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas, kv_sites, site_text
 
 _BUSY_PAUSES_S: Final = (0.5, 5.0)  # the first and the longest
 
@@ -34,7 +33,9 @@ class _Edit(NamedTuple):
         return f"{self.key}/".startswith(f"{key}/") or key.startswith(f"{self.key}/")
 
 
-def write(console: session.Session, key: str, site: str, data: bytes | None, wait_s: float | None, form: str) -> int:
+def write(
+    console: session.Session, key: str, site: str, data: bytes | None, wait: kv_requests.Wait | None, form: str
+) -> int:
     """Set a key at a site or, without `data`, let the site inherit it again. Print the result, and return the exit
     code. Raises `SchemaError` if the site would become invalid.
     """
@@ -44,7 +45,7 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
     except UnicodeDecodeError:
         raise errors.UsageError("a value by site must be UTF-8 text") from None
     plan, done = _write_patiently(console, edit)
-    review = kv_changes.Review(form, dry_run=False, detailed_exitcode=False, yes=True, wait_s=wait_s)
+    review = kv_changes.Review(form, dry_run=False, detailed_exitcode=False, yes=True, wait=wait)
     owner = plan.schemas.find_owner(plan.prefix)
     if plan.is_empty and data is not None and owner and owner.staged == staged_changes.RUNNING:
         kv_changes.settle_stages(console, plan, review)  # as a plain put of the same value does
@@ -54,13 +55,12 @@ def write(console: session.Session, key: str, site: str, data: bytes | None, wai
     deleted = int(data is None and not plan.is_empty)
     response = kv.Response(op="delete" if data is None else "put", deleted=deleted)
     fields = msgspec.to_builtins(msgspec.structs.replace(done, responses=(response,))) | {"sites": plan.effects}
-    if wait_s is not None:
-        fields["revision"] = None if plan.is_empty else done.revision
-        wait = kv_readers.Wait(wait_s, site=site, remedy=_describe_remedy(console, plan, edit))
-        return kv_readers.await_programs(console, plan.prefix, wait, form, fields)
+    fields["is_followed"] = True  # a folder has values by site only where it is published
     text = str(deleted) if data is None else f"revision {done.revision}"
-    console.say(printing.format_structured(form, msgspec.json.encode(fields)) or text)
-    return exits.Exit.OK
+    wait = wait and wait._replace(site=site, remedy=_describe_remedy(console, plan, edit))
+    if plan.is_empty and wait is not None and wait.is_explicit:
+        fields["revision"], text = None, ""
+    return kv_published.finish_write(console, plan.prefix, wait, form, fields, text=text)
 
 
 def _write_patiently(console: session.Session, edit: _Edit) -> tuple[kv_changes.Plan, kv.Done]:

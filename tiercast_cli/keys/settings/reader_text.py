@@ -6,6 +6,8 @@ import collections
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+import msgspec
+
 from tiercast.api import kv, readers
 from tiercast.common import durations, key_names, wording
 from tiercast_cli.keys.settings import site_text
@@ -163,8 +165,44 @@ def describe_gaps(state: readers.Readers, site: str = "") -> Iterator[str]:
         yield "the count is incomplete: reports have been dropped, because there are too many programs"
 
 
-def describe_delivery(state: readers.Readers, delivery: kv.Delivery, wait_s: float) -> Iterator[str]:
+def has_programs(state: readers.Readers) -> bool:
+    """Return whether anything is known to read the keys as settings. A role that merely may read them is not."""
+    return any(getattr(state, kind) for kind in readers.STATES if kind != readers.UNKNOWN)
+
+
+def name_awaited(state: readers.Readers) -> dict[str, str]:
+    """Return the programs that have not answered yet, each with the server whose copy it reads."""
+    waiting = (one for one in state.readers if one.state == readers.WAITING)
+    return {wording.escape_line_breaks(f"{one.role or one.program} on {one.host}"): one.server for one in waiting}
+
+
+def announce(state: readers.Readers, left_s: float) -> str:
+    """Say what a command waits for, and for how long."""
+    awaited = []
+    if state.waiting:
+        awaited.append(wording.listing(name_awaited(state), HOSTS) or wording.count(state.waiting, "program"))
+    if state.waiting_servers:
+        awaited.append(wording.count(len(state.waiting_servers), "server"))
+    if state.collecting_s:
+        awaited.append("the reports that follow a restart or failover")
+        left_s = left_s if state.waiting or state.waiting_servers else min(left_s, state.collecting_s)
+    has_turns = any(one.awaits_turn for one in state.readers)
+    limit = durations.format_duration(max(1, round(left_s))) + " for each replica's turn" * has_turns
+    return f"waiting for {' and '.join(awaited) or 'programs to confirm the settings'} (up to {limit})"
+
+
+def without_programs(state: readers.Readers, delivery: kv.Delivery | None) -> readers.Readers:
+    """Return the state to describe for keys that are plain data, whose servers only `describe_delivery` names."""
+    if delivery is None:
+        return msgspec.structs.replace(state, unknown=0)
+    waiting_servers = tuple(one for one in state.waiting_servers if one not in delivery.waiting)
+    return msgspec.structs.replace(state, unknown=0, waiting_servers=waiting_servers, offline_servers=())
+
+
+def describe_delivery(state: readers.Readers, delivery: kv.Delivery | None, wait_s: float) -> Iterator[str]:
     """Yield the lines about the servers' copies, without the servers that `describe_gaps` names."""
+    if delivery is None:
+        return
     total = delivery.confirmed + len(delivery.waiting) + len(delivery.offline)
     yield f"stored on {delivery.confirmed} of {wording.count(total, 'server')}"
     if offline := sorted(set(delivery.offline) - set(state.offline_servers)):

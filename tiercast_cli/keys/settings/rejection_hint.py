@@ -26,6 +26,9 @@ def advise(console: session.Session, folder: str, state: readers.Readers, writte
     if written and _can_undo(console, folder, written):
         rewind = kv_requests.format_revert(console, folder, f"--prefix --to {written - 1}")
         return f"to go back, run `{rewind}`"
+    with contextlib.suppress(errors.TiercastError):
+        if not key_requests.read_history_blocking(console.client(), folder, 1, prefix=True).recorded:
+            return "the values stay in the folder, which has no history; write correct ones"
     name = shlex.quote(wording.escape_line_breaks(folder.removeprefix(key_names.ROOT)))
     return f"correct the settings, or find a revision to return to with `tiercast kv history {name} --prefix`"
 

@@ -1,4 +1,4 @@
-"""Decides when `--wait` stops waiting for programs. All times are monotonic.
+"""Decides when a command stops waiting for programs. All times are monotonic.
 
 Invariant: only the default timeout grows, and each process prolongs it by at most one turn.
 """

@@ -72,15 +72,15 @@ def _lacks_one_relay_only(world, site):
 
 
 def _expect_delivery(world, site):
-    """`kv put --wait` must succeed, and by then every relay with an etcd port must have the value on its disk."""
+    """`kv put` must succeed, and by then every relay with an etcd port must have the value on its disk."""
     value = f"relays at {KERNEL.now:.0f}"
-    world.tiercast("kv", "put", "flags/relays", value, "--wait", "--timeout", "10s", must=True)
+    world.tiercast("kv", "put", "flags/relays", value, "--timeout", "40s", must=True)  # a new leader collects for 30 s
     for server in world.servers_of(site):
         if "params" in world.document["roles"].get(f"ic-{server.name}", {}):
             stored = server.directory / "state" / f"ic-{server.name}" / "published" / "keys.log"
             if value.encode() not in stored.read_bytes():
                 raise BrokenPromiseError(
-                    "P4", f"`kv put --wait` has succeeded, but the relay on {server.name} lacks the value"
+                    "P4", f"`kv put` has succeeded, but the relay on {server.name} lacks the value"
                 )
 
 

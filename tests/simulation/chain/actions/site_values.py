@@ -18,7 +18,7 @@ def _create_folder(world):
     file, schema = pathlib.Path("prices.yaml"), pathlib.Path("prices.json")
     file.write_text("".join(f"{name}: {BASE}\n" for name in NAMES), encoding="utf-8")
     schema.write_text('{"additionalProperties": {"type": "integer"}}', encoding="utf-8")
-    return not world.tiercast("kv", "apply", file, FOLDER, "--schema", schema, "--yes").status
+    return not world.tiercast("kv", "apply", file, FOLDER, "--schema", schema, "--yes", "--no-wait").status
 
 
 def _check(world, site, name, price):
@@ -42,7 +42,7 @@ def change_site_values(world, site, other, how):
     commands = {}
     for (place, name), value in wanted.items():
         words = ("del", FOLDER + name) if value == BASE else ("put", FOLDER + name, value)
-        commands[place, name] = world.start(("kv", *words, "--site", place), world.desk)
+        commands[place, name] = world.start(("kv", *words, "--site", place, "--no-wait"), world.desk)
     if not KERNEL.run(LONGEST_S, lambda: not any(one.is_alive for one in commands.values())):
         raise BrokenPromiseError("P7", "the changes of values by site do not end")
     done = [place for place, command in commands.items() if not command.status]

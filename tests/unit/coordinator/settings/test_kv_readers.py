@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from coordinator.settings import readers as kv_readers
+from coordinator.keys import followers
 from coordinator.status.problems import tracking
 from tests.support import mic_world, people_world
 from tiercast.api import base, kv, readers, views
@@ -54,7 +54,7 @@ class System:
     def skip(self, seconds):
         """Age the reports. Advancing the clock would end the leadership."""
         self.mic.ctx.began_at -= seconds
-        table = self.mic.ctx.component(kv_readers.Reports).table
+        table = self.mic.ctx.component(followers.Reports).table
         for entry in (entry for own in table._by_account.values() for entry in own.values()):
             entry.reported_at -= seconds
             entry.silent_at -= seconds
@@ -87,7 +87,7 @@ async def test_a_wait_ends_with_the_last_answer_and_includes_a_program_that_star
     old = await system.put("shop/a")
     for reader in "abc":
         await system.ack(reader, revision=old)
-    new, waits, results = await system.put("shop/a"), system.mic.ctx.component(kv_readers.Reports).waits, []
+    new, waits, results = await system.put("shop/a"), system.mic.ctx.component(followers.Reports).waits, []
 
     async def wait():
         results.append(await system.listing(wait_s=25))
@@ -186,7 +186,7 @@ async def test_a_failed_callback_has_its_own_state_and_opens_no_problem(system):
 
 
 async def test_a_program_that_has_closed_its_connection_leaves_the_list_and_one_that_timed_out_stays(system):
-    revision, table = await system.put("shop/a"), system.mic.ctx.component(kv_readers.Reports).table
+    revision, table = await system.put("shop/a"), system.mic.ctx.component(followers.Reports).table
     for name in ("closed", "timed out"):
         ack = readers.Ack(prefix="/kv/shop/", id=name, host=name, revision=revision, keys=1)
         table.report("shop", ack, system.mic.ctx.clock.monotonic(), name)
@@ -235,7 +235,7 @@ async def test_reports_write_nothing_and_have_their_own_rate_limit(system):
 
 
 async def test_dropped_reports_mark_only_the_folders_that_they_may_concern(system):
-    system.mic.ctx.component(kv_readers.Reports).table = reader_table.Table(1)
+    system.mic.ctx.component(followers.Reports).table = reader_table.Table(1)
     for reader in "ab":
         await system.ack(reader, revision=1)
     assert [(await system.listing(prefix))["overflow"] for prefix in ("shop/", "", "billing/")] == [True, True, False]
@@ -251,8 +251,8 @@ async def test_a_new_leader_says_that_it_is_collecting_and_recognises_an_old_rea
         await system.ack("a", revision=revision)
         await system.ack("b", revision=revision, keys=2)
         assert await system.states() == {"a": "current", "b": "waiting"}
-        assert (await system.listing())["collecting_s"] == kv_readers.COLLECTING_S
-        system.skip(kv_readers.COLLECTING_S)
+        assert (await system.listing())["collecting_s"] == followers.COLLECTING_S
+        system.skip(followers.COLLECTING_S)
         assert (await system.listing())["collecting_s"] == 0
 
 
@@ -276,7 +276,7 @@ async def test_a_new_leader_grants_no_turn_until_a_holder_must_have_reported():
     async with world.running() as (mic, _tree):
         system = System(world, mic)
         assert not (await ask_for_turn(system, "a"))["is_granted"]
-        system.skip(kv_readers.COLLECTING_S)
+        system.skip(followers.COLLECTING_S)
         assert (await ask_for_turn(system, "a"))["is_granted"]
 
 
@@ -328,7 +328,7 @@ async def test_a_problem_stays_open_over_a_failover_until_its_programs_must_have
         assert len(before) == 3
         assert await system.problems() == before
         assert await system.rejections_metric() == []
-        system.skip(kv_readers.COLLECTING_S - 1)
+        system.skip(followers.COLLECTING_S - 1)
         await system.ack("a", rejected=15)
         system.skip(1)
         assert await system.problems() == {key: before[key] for key in ("settings/shop/", "settings/loop/")}

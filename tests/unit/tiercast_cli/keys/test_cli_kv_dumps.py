@@ -47,7 +47,7 @@ def consul_key(key, value, **fields):
 def run_import(cli, content, new=0):
     """Import into an empty store. Return the command's result and the values that it wrote."""
     absent = kv.Done(revision=9, responses=(kv.Response(op="get"),) * new)
-    cli.system.answers[Verb.KV_TXN] = [absent, kv.Done(revision=10)]
+    cli.system.answers[Verb.KV_TXN] = [absent, kv.Done(revision=10, is_followed=False)]
     done = cli.run("kv", "import", stdin=content if isinstance(content, bytes) else json.dumps(content).encode())
     puts = cli.system.request(Verb.KV_TXN).success if new else ()
     return done, {base64.b64decode(put.key): base64.b64decode(put.value) for put in puts}

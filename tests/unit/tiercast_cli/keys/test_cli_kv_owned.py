@@ -237,10 +237,40 @@ async def test_a_rejection_fails_every_wait_until_the_folder_is_reverted(world):
     assert await world.values("shop/") == {"port": "1"}
 
 
-async def test_wait_without_programs_warns_in_an_owned_folder_and_is_an_error_in_another(world):
-    done = await world.kv_apply("port: 1", "--yes", "--wait", schema=SHOP)
-    assert (done.exit, "warning" in done.stderr) == (0, True)
-    assert (await world.kv_apply("port: 1", "--yes", "--wait", prefix="flags/")).exit == 64
+async def test_only_an_explicit_wait_warns_that_a_folder_has_no_programs(world):
+    for words in (("--wait",), ()):
+        done = await world.kv_apply(f"name: n{len(words)}", "--yes", *words)
+        assert (done.exit, "no program" in done.stderr) == (0, bool(words))
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("put shop/port 100", ""),
+        ("del shop/port", ""),
+        ("del sho --prefix --yes", ""),
+        ("del shop/port --purge", ""),
+        ("apply - shop/ --yes", "port: 100"),
+        ("import --yes", '{"key": "shop/port", "value": "100"}\n{"key": "other/a", "value": "1"}'),
+    ],
+)
+@pytest.mark.parametrize(("words", "code"), [((), 5), (("--no-wait",), 0)])
+async def test_every_write_reports_a_rejection_without_a_schema_or_an_option(world, line, text, words, code):
+    good = await world.write("port: 1")
+    await world.ack(1, revision=good, rejected=good + 1000, keys=1, reason="too high")
+    done = await world.tiercast("kv", *line.split(), *words, stdin=text.encode())
+    assert (done.exit, "rejected by shop on w" in done.stderr) == (code, bool(code))
+    assert "--prefix" in line or "tiercast kv history" not in done.stderr
+
+
+async def test_a_token_for_one_key_learns_of_a_rejection_and_other_folders_do_not(world):
+    await world.ack(1, rejected=1000, keys=1, reason="too high")
+    assert (await world.tiercast("kv", "put", "shopping", "1", "-o", "json")).json()["is_followed"] is False
+    lines = b'{"key": "shopping/a", "value": "1"}\n{"key": "shoes/a", "value": "1"}'
+    assert (await world.tiercast("kv", "import", "--wait", stdin=lines)).exit == 0
+    world.user = await world.account("ci", "kv:shop/port:rw")
+    done = await world.tiercast("kv", "put", "shop/port", "100")
+    assert (done.exit, "too high" in done.stderr) == (5, False)
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from tiercast_core.host import procfs
 Verb = base.Verb
 Item = kv.Item
 OWN = Item(key="/kv/job/7", create_revision=45, mod_revision=45, lease=7)
-PUT = kv.Done(revision=45, responses=(kv.Response(op="put"),))
+PUT = kv.Done(revision=45, responses=(kv.Response(op="put"),), is_followed=False)
 
 
 @pytest.fixture

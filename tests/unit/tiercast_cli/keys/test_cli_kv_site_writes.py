@@ -235,9 +235,12 @@ async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_sit
     ],
 )
 async def test_the_hint_after_a_rejection_undoes_only_this_write(world, monkeypatch, line, remedy):
-    monkeypatch.setattr(kv_readers, "_poll", lambda *_: readers.Readers(revision=1, rejected=1))
+    monkeypatch.setattr(kv_readers, "_poll", lambda *_: (readers.Readers(revision=1, rejected=1), {}))
     before = await world.at("b2")
-    command = shlex.split((await kv(world, f"{line} --site b2 --wait")).stderr.split("`")[-2])
+    done = await kv(world, f"{line} --site b2")
+    assert done.exit == 5, done
+    command = shlex.split(done.stderr.split("`")[-2])
+    monkeypatch.undo()
     assert command == ["tiercast", "kv", *remedy.split(), "--site", "b2"]
     await kv(world, "put till/tax 8 --site b3")
     assert (await world.tiercast(*command[1:])).exit == 0

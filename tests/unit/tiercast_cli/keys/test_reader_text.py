@@ -91,9 +91,47 @@ def test_min_programs_waits_for_enough_confirmations(cli):
     one, two = listing(till(1)), listing(till(1), till(2))
     assert wait(cli, [one, one, two], "--min-programs", "2").exit == 0
     assert wait(cli, [one], "--min-programs", "2").exit == 6
-    assert cli.run("kv", "apply", "-", "app/", "--min-programs", "2", stdin=b"a: 1").exit == 64
     cli.system.answers[V.KV_SCHEMAS] = kv.FolderSchemas()
-    assert cli.run("kv", "apply", "-", "app/", "--yes", "--wait", "--min-programs", "2", stdin=b"a: 1").exit == 64
+    assert cli.run("kv", "apply", "-", "app/", "--yes", "--min-programs", "2", stdin=b"a: 1").exit == 6
+    assert cli.run("kv", "put", "app/a", "1", "--no-wait", "--min-programs", "2").exit == 64
+
+
+def test_a_wait_says_once_what_it_waits_for_and_for_how_long(cli):
+    waiting = listing(till(1, "waiting", ready_timeout_s=60.0), waiting_servers=("b002-a",))
+    done = wait(cli, [waiting, waiting, listing(till(1))])
+    announced = [line for line in done.stderr.splitlines() if line.startswith("waiting")]
+    assert (done.exit, announced) == (0, ["waiting for till on b001-a and 1 server (up to 2 m)"])
+
+
+@pytest.mark.parametrize(
+    ("last", "code"),
+    [(listing(), 5), (listing(till(1, "silent")), 5), (listing(till(2)), 0), (listing(offline_servers=("b001-a",)), 0)],
+)
+def test_a_wait_fails_if_all_programs_leave_without_confirming_unless_their_server_is_offline(cli, last, code):
+    done = wait(cli, [listing(till(1, "waiting")), last])
+    assert (done.exit, "till on b001-a left" in done.stderr) == (code, bool(code))
+
+
+def test_a_put_of_a_published_key_names_an_offline_server_and_keeps_its_output(cli):
+    cli.system.answers[V.KV_PUT] = kv.Done(revision=50, is_followed=True)
+    cli.system.answers[V.KV_READERS] = listing(till(1, "unknown"), offline_servers=("n2",))
+    done = cli.run("kv", "put", "flags/a", "1")
+    assert (done.exit, done.out) == (0, "revision 50\n")
+    assert done.stderr == "stored on 3 of 4 servers\noffline, will catch up after reconnecting: n2\n"
+
+
+def test_a_put_waits_only_on_request_if_the_coordinator_cannot_say_whether_programs_read_the_key(cli):
+    cli.system.answers |= {V.KV_PUT: kv.Done(revision=50), V.KV_READERS: listing(till(1, "rejected"))}
+    done = cli.run("kv", "put", "till/a", "1")
+    assert (done.exit, "not waiting for programs" in done.stderr) == (0, True)
+    assert cli.run("kv", "put", "till/a", "1", "--wait").exit == 5
+
+
+@pytest.mark.parametrize("verb", [V.KV_READERS, V.KV_DELIVERY])
+def test_a_write_succeeds_although_the_token_may_not_ask_who_has_it(cli, verb):
+    cli.system.answers |= {V.KV_PUT: kv.Done(revision=50, is_followed=True), verb: base.Problem("not_allowed", "no")}
+    done = cli.run("kv", "put", "till/a", "1")
+    assert (done.exit, "could not be checked" in done.stderr) == (0, verb == V.KV_READERS)
 
 
 @pytest.mark.parametrize(("age_s", "changes", "code"), [(30.0, False, 0), (0.0, False, 5), (30.0, True, 5)])

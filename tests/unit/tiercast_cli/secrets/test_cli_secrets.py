@@ -101,8 +101,8 @@ NAMED = "the program shop on web1, web2 (4 processes) uses db/b001"
 @pytest.mark.parametrize(
     ("words", "verb"),
     [
-        (("put", "db/b001", "--generate"), PUT),
-        (("rotate", "db/*", "--yes"), base.Verb.SECRET_ROTATE),
+        (("put", "db/b001", "--generate", "--no-wait"), PUT),
+        (("rotate", "db/*", "--yes", "--no-wait"), base.Verb.SECRET_ROTATE),
         (("rm", "db/b001", "--yes"), base.Verb.SECRET_REMOVE),
     ],
 )
@@ -144,10 +144,11 @@ def wait_through(cli, lists, *words):
     return cli.run("secret", *(words or ("put", "db/b001", "--generate", "--wait", "--timeout", "5s"))), left
 
 
-@pytest.mark.parametrize("words", [("put", "db/b001", "--wait", "--generate"), ("rotate", "db/*", "--yes", "--wait")])
-def test_a_bare_wait_lasts_through_a_stage_a_restart_and_a_failover(cli, words):
+@pytest.mark.parametrize("options", [(), ("--wait",), ("--wait", "all"), ("--wait", "programs")])
+@pytest.mark.parametrize("words", [("put", "db/b001", "--generate"), ("rotate", "db/*", "--yes")])
+def test_a_wait_lasts_through_a_stage_a_restart_and_a_failover(cli, words, options):
     lists = [programs(1, "current"), programs(1, "outdated"), programs(0, "unknown"), secrets.Programs(collecting_s=9)]
-    done, left = wait_through(cli, [*lists, programs(2, "current")], *words)
+    done, left = wait_through(cli, [*lists, programs(2, "current")], *words, *options)
     assert (done.exit, len(left), "confirmed by shop on web1" in done.stderr) == (0, 1, True)
 
 
@@ -158,18 +159,22 @@ def test_a_wait_fails_with_the_name_of_a_process_that_has_not_confirmed(cli, sta
     assert (done.exit, "shop on web2" in done.stderr) == (code, True)
 
 
-def test_a_wait_names_the_programs_that_it_cannot_await(cli):
+@pytest.mark.parametrize("has_confirmed", [True, False])
+def test_a_wait_names_the_programs_that_it_cannot_await_and_fails_if_all_have_left(cli, has_confirmed):
     old = secrets.ProgramUse("db/b001", "report", 0, 2, "unknown", 1, ("web3",), 1)
-    done, _ = wait_through(cli, [secrets.Programs((old,))])
-    assert (done.exit, "versions: report on web3" in done.stderr, "secret: shop" in done.stderr) == (0, True, True)
+    new = secrets.ProgramUse("db/b001", "till", 2, 2, "current", 1, ("web4",), 1)
+    done, _ = wait_through(cli, [secrets.Programs((old, *[new] * has_confirmed))])
+    assert (done.exit, "versions: report on web3" in done.stderr) == (0 if has_confirmed else 5, True)
+    assert ("secret: shop" if has_confirmed else "shop left") in done.stderr
 
 
-@pytest.mark.parametrize("options", [("--wait", "all"), ("--wait=none",), (), ("--wait", "--dry-run")])
-def test_a_wait_with_a_value_and_a_dry_run_await_no_program(cli, options):
+@pytest.mark.parametrize("options", [("--no-wait",), ("--wait=none",), ("--wait", "--dry-run")])
+def test_no_wait_and_a_dry_run_await_no_program(cli, options):
     done, left = wait_through(cli, [programs(1, "outdated")] * 2, "put", *options, "db/b001", "--generate")
     assert (done.exit, len(left), "shop on web1" in done.stderr) == (0, 2, True)
 
 
-def test_a_wait_does_not_succeed_with_a_coordinator_that_lists_no_programs(cli):
-    cli.system.answers[PUT] = secrets.Stored("db/b001", 2, False)
-    assert cli.run("secret", "put", "db/b001", "--generate", "--wait").exit == exits.Exit.TIMED_OUT
+def test_a_secret_without_programs_needs_no_further_request(cli):
+    cli.system.answers[PUT] = secrets.Stored("db/b001", 2, False, programs=secrets.Programs())
+    cli.system.answers[STATUS] = base.Problem("internal", "not expected")
+    assert cli.run("secret", "put", "db/b001", "--generate").exit == exits.Exit.OK

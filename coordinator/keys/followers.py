@@ -1,0 +1,52 @@
+"""Holds the reports of the programs that follow settings, and tells whether anything depends on a write."""
+
+from collections.abc import Iterable
+from typing import Final
+
+import anyio
+import msgspec
+
+from coordinator.request import context
+from coordinator.state import bootstrap
+from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table
+
+COLLECTING_S: Final = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may go to the previous leader
+
+
+class Reports:
+    """The programs that have reported to this leader, and the requests that wait for them."""
+
+    def __init__(self) -> None:
+        self.table = reader_table.Table()
+        self.waits: dict[anyio.Event, dict[reader_table.Key, reader_table.FolderSummary]] = {}
+        """The programs that each request still waits for. Its event is set when none is left."""
+
+
+def collecting_s(ctx: context.RequestContext) -> float:
+    """Return the time until every program that reported to an earlier leader must have reported to this one."""
+    if ctx.leadership is not None and (ctx.state.version.generation, ctx.leadership.term) == (bootstrap.GENERATION, 1):
+        return 0.0
+    return max(0.0, ctx.began_at + COLLECTING_S - ctx.clock.monotonic())
+
+
+def is_followed(ctx: context.RequestContext, written: Iterable[tuple[bytes, bool]]) -> bool | msgspec.UnsetType:
+    """Return the field `is_followed` of a write's response. Each key comes with whether it stands for a prefix."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    table, is_collecting = ctx.component(Reports).table, collecting_s(ctx) > 0
+    prefixes = () if ctx.kv.publisher is None else ctx.kv.publisher.prefixes()
+    if is_collecting:  # a folder has a schema because programs read it
+        prefixes += tuple(ctx.kv.owned.prefixes)
+    for key, is_prefix in written:
+        if key.startswith(prefixes) or (is_prefix and any(one.startswith(key) for one in prefixes)):
+            return True
+        if table.by_folder and _has_programs(table, key.decode(errors="replace"), is_prefix=is_prefix):
+            return True
+    return msgspec.UNSET if is_collecting else False
+
+
+def _has_programs(table: reader_table.Table, key: str, *, is_prefix: bool) -> bool:
+    if is_prefix:
+        return bool(table.folders(key)) or table.has_overflow(key)
+    folders = (key[: index + 1] for index, character in enumerate(key) if character == "/")
+    return any(folder in table.by_folder for folder in folders) or table.has_overflow(key)
