@@ -55,6 +55,8 @@ def test_nothing_is_no_text_at_all(data: bytes) -> None:
 WRONG = [
     ("Latin-1", b"one\r\ntwo=m\xfcller-geheim\n", (2, 6), "UTF-8"),
     ("half of a pair", b"\xff\xfe" + "ab".encode("utf-16-le") + b"\x00\xd8x\0", (1, 3), "UTF-16"),
+    ("Latin-1 after a mark", b"\xef\xbb\xbfab\xfc", (1, 3), "UTF-8"),
+    ("beyond Unicode", "a\r\nb".encode("utf-32") + b"\xff" * 4, (2, 2), "UTF-32"),
     ("an odd byte", b"\xff\xfea\0b", (1, 2), "UTF-16"),
     ("a zero", b"ab\n\0geheim", (2, 1), "text"),
 ]
