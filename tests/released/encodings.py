@@ -228,7 +228,7 @@ class _FixedRandom:
 
 DECODED: dict[str, Callable[[bytes], bool]] = {
     "sealed box": lambda data: sealing.decrypt(KEY_PEM, data, "server") == b"payload",
-    "sealed file": lambda data: passphrases.decrypt(data, PASSWORD) == b"payload",
+    "sealed file": lambda data: passphrases.decrypt(data, PASSWORD.encode()) == b"payload",
     "password hash": lambda data: passwords.matches(PASSWORD, data.decode(), passwords.Cost(64, 1)),
     "renewal request": lambda data: certificate_renewal.verify_request(CLUSTER, data).uses,
     "server certificate": lambda data: certificates.verify_identity(KEY_PEM, *_parted(data)) == (CLUSTER, SERVER),

@@ -404,11 +404,11 @@ def test_files_of_sealed_keys_are_read_or_refused_and_cost_no_more_than_they_may
     greedy = passphrases._Header(2**30, passphrases.BLOCK, passphrases.LANES, b"s" * 16, b"n" * 12)
     asks = passphrases._File(msgspec.msgpack.encode(greedy), b"x" * 40)
     with pytest.raises(errors.DamagedError, match="unsupported encryption parameters"):
-        passphrases.decrypt(passphrases.MAGIC + msgspec.msgpack.encode(asks), "long enough for this")
+        passphrases.decrypt(passphrases.MAGIC + msgspec.msgpack.encode(asks), b"long enough for this")
     rng = random.Random("sealed")
     for _ in range(200):
         data = bytearray(good)
         at = rng.randrange(len(passphrases.MAGIC) + 8, len(data))
         data[at] ^= 1 << rng.randrange(8)
         with pytest.raises((errors.DamagedError, errors.NotAllowedError)):
-            passphrases.decrypt(bytes(data), "long enough for this")
+            passphrases.decrypt(bytes(data), b"long enough for this")

@@ -209,16 +209,13 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
     present = (
         password_prompt.read_current_password(console, from_stdin=from_stdin, question="current password: ")
         if own
-        else ("",)
+        else ""
     )
     owner = name or account.name
     new = password_prompt.read_new_password(console, from_stdin=from_stdin, whose=owner)
     path = f"{_account_path(client, owner, domain or account.domain)}/password"
-
-    def ask(password: str) -> api_client.Answer:
-        return client.call(console.build_post(path, {"password": new, "present": password}))
-
-    return print_change_result(console, password_prompt.try_variants(present, ask), form)
+    answer = client.call(console.build_post(path, {"password": new, "present": present}))
+    return print_change_result(console, answer, form)
 
 
 # --- tokens -----------------------------------------------------------------------------------------------------------

@@ -119,17 +119,11 @@ def _login_with_password(
             "init` then expires"
         )
         path, owner = f"{LOGIN}/first", {"name": account_name}
-        readings: tuple[str, ...] = (
-            password_prompt.read_new_password(console, from_stdin=from_stdin, whose=account_name),
-        )
+        password = password_prompt.read_new_password(console, from_stdin=from_stdin, whose=account_name)
     else:
         path, owner = LOGIN, {"name": account_name, "domain": domain}
-        readings = password_prompt.read_current_password(console, from_stdin=from_stdin)
-
-    def ask(password: str) -> api_client.Answer:
-        return client.call(console.build_post(path, {**owner, "password": password, "ttl_s": ttl}))
-
-    return password_prompt.try_variants(readings, ask)
+        password = password_prompt.read_current_password(console, from_stdin=from_stdin)
+    return client.call(console.build_post(path, {**owner, "password": password, "ttl_s": ttl}))
 
 
 def _is_first_login(client: api_client.Client) -> bool:

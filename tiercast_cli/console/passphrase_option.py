@@ -31,14 +31,18 @@ def _to_stderr(text: str) -> None:
     click.echo(text, err=True)
 
 
-def read(file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], None] = _to_stderr) -> tuple[str, ...]:
-    """Read the passphrase from `file` or from a prompt. For a `new` backup, return only the passphrase itself. For
-    an existing backup, return every variant of the passphrase that may decrypt it, in the order in which to try
-    them.
+def read(file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], None] = _to_stderr) -> str:
+    """Read the passphrase of a `new` or an existing backup from `file`, or from a prompt.
 
-    Raises `UsageError` if there is neither a terminal nor a passphrase file, or if the file for a new backup begins
-    with a heading instead of the passphrase.
+    Raises `UsageError` if there is neither a terminal nor a passphrase file, if the file is not text, or if the file
+    for a new backup begins with a heading instead of the passphrase.
     """
+    source = {None: "the passphrase", STDIN: secret_input.PIPED}.get(file, f"the first line of {file}")
+    return secret_input.decode(read_bytes(file, stdin, new=new, warn=warn), source, new=new)
+
+
+def read_bytes(file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], None] = _to_stderr) -> bytes:
+    """Read the passphrase as `read` does, but do not decode it."""
     if file is None:
         if not stdin.isatty():
             raise errors.UsageError(
@@ -46,24 +50,26 @@ def read(file: str | None, stdin: BinaryIO, *, new: bool, warn: Callable[[str], 
                 hint="pass the passphrase in a file with --passphrase-file",
             )
         typed: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
-        variants: tuple[str, ...] = (decoding.normalize_nfc(typed), typed)
-    elif file == STDIN:
-        variants = _first_line(stdin, secret_input.PIPED, warn, new=new)
-    else:
-        try:
-            with pathlib.Path(file).open("rb") as opened:
-                variants = _first_line(opened, f"the first line of {file}", warn, new=new)
-        except OSError as error:
-            raise errors.UsageError(f"cannot read {file}: {redaction.reason(error)}") from error
-    return variants[:1] if new else tuple(dict.fromkeys(variants))
+        return typed.encode(errors="surrogateescape")
+    if file == STDIN:
+        return _first_line(stdin, warn, new=new)
+    try:
+        with pathlib.Path(file).open("rb") as opened:
+            return _first_line(opened, warn, new=new)
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {file}: {redaction.reason(error)}") from error
 
 
-def _first_line(stream: BinaryIO, source: str, warn: Callable[[str], None], *, new: bool) -> tuple[str, ...]:
-    def is_heading(line: bytes) -> bool:
-        return _HEADING.match(secret_input.possible_decodings(line, source, new=False)[0]) is not None
+def _is_heading(line: bytes) -> bool:
+    try:
+        return _HEADING.match(decoding.secret(line).partition("\n")[0]) is not None
+    except decoding.NotTextError:
+        return False
 
-    line, has_more = secret_input.first_line(stream, waits=is_heading)
-    if has_more and is_heading(line):
+
+def _first_line(stream: BinaryIO, warn: Callable[[str], None], *, new: bool) -> bytes:
+    line, has_more = secret_input.first_line(stream, waits=_is_heading)
+    if has_more and _is_heading(line):
         problem = "the passphrase file begins with a comment or a heading, and only its first line is the passphrase"
         if new:
             raise errors.UsageError(
@@ -73,4 +79,4 @@ def _first_line(stream: BinaryIO, source: str, warn: Callable[[str], None], *, n
         warn(f"warning: {problem}; if that line opens the backup, anyone who guesses it can read the backup")
     elif has_more and new:
         warn("warning: only the first line of the passphrase file is the passphrase; the other lines are ignored")
-    return secret_input.possible_decodings(line, source, new=new)
+    return line

@@ -1,19 +1,14 @@
 """Reads passwords from a prompt without echo, or from the first line of stdin. A password is never read from a
 command-line argument or an environment variable.
-
-If stdin starts with a byte-order mark, an existing password is tried both without and with the mark, because
-version 0.1.0 stored the mark as part of the password.
 """
 
 import getpass
 import sys
-from collections.abc import Callable, Sequence
 
 import click
 
 from tiercast import errors
 from tiercast.common import decoding, limits
-from tiercast.connection import api_client
 from tiercast_cli.console import session
 from tiercast_core.host import secret_input
 
@@ -22,30 +17,12 @@ from_stdin = click.option(
 )
 
 
-def read_current_password(
-    console: session.Session, *, from_stdin: bool, question: str = "password: "
-) -> tuple[str, ...]:
-    """Read an existing password, and return the variants of it to try, in order. There can be more than one variant
-    if stdin starts with a byte-order mark. Raises `UsageError` if there is no terminal and no password on stdin.
-    """
+def read_current_password(console: session.Session, *, from_stdin: bool, question: str = "password: ") -> str:
+    """Read an existing password. Raises `UsageError` if there is no terminal and no password on stdin."""
     if from_stdin:
-        return _read_variants(console, new=False)
+        return _read_line(console)
     _require_terminal(console)
-    return (_read_hidden(console, question),)
-
-
-def try_variants(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
-    """Call `ask` with each variant of a password in `readings` until the API accepts one, and return that response.
-    If the API accepts no variant, raise the last error.
-    """
-    *others, last = readings
-    for password in others:
-        try:
-            return ask(password)
-        except api_client.ProblemError as problem:
-            if problem.problem.code != "unauthenticated":
-                raise
-    return ask(last)
+    return _read_hidden(console, question)
 
 
 def read_new_password(console: session.Session, *, from_stdin: bool, whose: str) -> str:
@@ -53,7 +30,7 @@ def read_new_password(console: session.Session, *, from_stdin: bool, whose: str)
     short or the two entries differ.
     """
     if from_stdin:
-        password = _read_new_password_line(console)
+        password = _read_line(console)
         if odd := secret_input.whitespace_warning(password):
             console.message(f"warning about the new password: {odd}")
         return password
@@ -85,7 +62,7 @@ def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
     """
     _require_terminal(console)
     console.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
-    return _read_new_password_line(console) or otherwise
+    return _read_line(console) or otherwise
 
 
 def _require_terminal(console: session.Session) -> None:
@@ -100,20 +77,9 @@ def _read_hidden(console: session.Session, question: str) -> str:
     if console.stdin is sys.stdin.buffer:
         return decoding.normalize_nfc(getpass.getpass(question, stream=sys.stderr))
     console.ask(question)
-    return _read_new_password_line(console)
+    return _read_line(console)
 
 
-def _read_new_password_line(console: session.Session) -> str:
-    return _read_variants(console, new=True)[0]
-
-
-def _read_variants(console: session.Session, *, new: bool) -> tuple[str, ...]:
+def _read_line(console: session.Session) -> str:
     line, console.stdin = secret_input.next_line(console.stdin)
-    result = secret_input.possible_decodings(line, secret_input.PIPED, new=True)
-    if new:
-        return result
-    others = secret_input.possible_decodings(line, secret_input.PIPED, new=False)[1:]
-    return (
-        *result,
-        *(item for item in others if item.encode(errors="ignore").decode() == item),
-    )  # JSON is UTF-8
+    return line

@@ -66,7 +66,7 @@ def create(path: str, passphrase_file: str | None) -> int:
         raise errors.UsageError(
             "cannot write an archive to a terminal", hint="redirect standard output, or name a file"
         )
-    (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True, warn=console.message)
+    passphrase = passphrase_option.read(passphrase_file, console.stdin, new=True, warn=console.message)
     passphrases.check_length(passphrase)
     if odd := secret_input.whitespace_warning(passphrase):
         console.message(f"check the passphrase: {odd}")
@@ -156,9 +156,9 @@ def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
     The command reads the whole archive, writes nothing, and needs no connection to the system.
     """
     console = session.current()
-    variants = passphrase_option.read(passphrase_file, console.stdin, new=False, warn=console.message)
+    passphrase = passphrase_option.read(passphrase_file, console.stdin, new=False, warn=console.message)
     with file.open("rb") as opened:
-        reader = backup_archive.Reader(opened, variants, artifact_transfer.Bar(console, "verifying"))
+        reader = backup_archive.Reader(opened, passphrase, artifact_transfer.Bar(console, "verifying"))
         if sum(map(len, reader.part())) != reader.manifest.snapshot_bytes:
             raise errors.DamagedError("the archive is damaged: the snapshot of the store is incomplete")
         missing = reader.check_artifacts()

@@ -10,7 +10,7 @@ In format 1, every pack is complete. In format 2, the packs are the `increments`
 import hashlib
 import itertools
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import BinaryIO
 
 import msgspec
@@ -66,12 +66,10 @@ def write(output: BinaryIO, passphrase: str, manifest: Manifest, parts: Iterable
 class Reader:
     """Reads the parts of an archive in order. Every method raises the errors of `archive_cipher.decrypt`."""
 
-    def __init__(
-        self, file: BinaryIO, passphrases: Sequence[str], progress: sources.Progress = sources.no_progress
-    ) -> None:
+    def __init__(self, file: BinaryIO, passphrase: str, progress: sources.Progress = sources.no_progress) -> None:
         self._file, self._progress = file, progress
         self._size_bytes = os.fstat(file.fileno()).st_size
-        self._chunks = archive_cipher.decrypt(file.read, passphrases)
+        self._chunks = archive_cipher.decrypt(file.read, passphrase)
         self._pending = bytearray()
         try:
             self.manifest = msgspec.msgpack.decode(b"".join(self.part()), type=Manifest)

@@ -16,7 +16,7 @@ import os
 import re
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 
 from cryptography import exceptions
 from cryptography.hazmat.primitives.ciphers import aead
@@ -59,14 +59,14 @@ def encrypt(pieces: Iterable[bytes], passphrase: str, version: int = format_numb
     yield cipher.encrypt(_nonce(number, _LAST), bytes(pending), None)
 
 
-def decrypt(read: Callable[[int], bytes], variants: Sequence[str]) -> Iterator[bytes]:
+def decrypt(read: Callable[[int], bytes], passphrase: str) -> Iterator[bytes]:
     """Yield the decrypted chunks of a stream. `read` returns fewer bytes than requested only at the end of the
-    stream, and `variants` lists the possible decodings of the passphrase.
+    stream.
 
     Raises `NotAllowedError` if the passphrase is wrong, `DamagedError` if the stream is truncated or damaged, and
     `NewerError` if a newer version wrote it.
     """
-    cipher = _cipher_for(read(HEADER_BYTES), variants)
+    cipher = _cipher_for(read(HEADER_BYTES), passphrase)
     number, chunk = 0, read(CHUNK_BYTES + TAG_BYTES)
     while True:
         following = read(CHUNK_BYTES + TAG_BYTES)
@@ -85,7 +85,7 @@ def decrypt(read: Callable[[int], bytes], variants: Sequence[str]) -> Iterator[b
         number, chunk = number + 1, following
 
 
-def _cipher_for(header: bytes, variants: Sequence[str]) -> aead.AESGCM:
+def _cipher_for(header: bytes, passphrase: str) -> aead.AESGCM:
     if header.startswith(passphrases.MAGIC):
         raise errors.DamagedError(
             "this file is a key backup, not a backup archive",
@@ -103,16 +103,14 @@ def _cipher_for(header: bytes, variants: Sequence[str]) -> aead.AESGCM:
     _magic, cost_bits, salt = _PARAMETERS.unpack(parameters)
     if header[-_CRC_BYTES:] != _crc(parameters + check) or not 1 < 2**cost_bits <= passphrases.COST_MAX:
         raise errors.DamagedError("the archive is damaged: its header is invalid", hint=_ANOTHER_COPY)
-    for passphrase in variants:
-        cipher = aead.AESGCM(passphrases.derive_key(passphrase, salt, 2**cost_bits))
-        try:
-            cipher.decrypt(_nonce(0, _CHECK), check, parameters)
-        except exceptions.InvalidTag:
-            continue
-        return cipher
-    raise errors.NotAllowedError(
-        "the passphrase is wrong", hint="use the passphrase with which the archive was created"
-    )
+    cipher = aead.AESGCM(passphrases.derive_key(passphrase, salt, 2**cost_bits))
+    try:
+        cipher.decrypt(_nonce(0, _CHECK), check, parameters)
+    except exceptions.InvalidTag:
+        raise errors.NotAllowedError(
+            "the passphrase is wrong", hint="use the passphrase with which the archive was created"
+        ) from None
+    return cipher
 
 
 def _nonce(number: int, kind: int) -> bytes:

@@ -2,10 +2,11 @@
 
 Invariants:
 
-- `decrypt(sealed(data, p), p) == data`.
+- `decrypt(encrypt(data, p), p.encode()) == data`.
 - If any byte is changed, including a byte of the header, decryption fails as it does with a wrong passphrase.
 """
 
+import contextlib
 import os
 import re
 
@@ -15,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import scrypt
 
 from tiercast import errors
-from tiercast.common import redaction
+from tiercast.common import decoding, redaction
 from tiercast_core.support import format_number
 
 MAGIC = b"tiercast-sealed/1\n"
@@ -48,15 +49,6 @@ def check_length(passphrase: str) -> None:
         )
 
 
-def legacy_variants(passphrase: str) -> tuple[str, ...]:
-    """Return the garbled variants of a passphrase that release 0.1.0 may have used to encrypt a key backup.
-
-    That release misread passphrase files that start with a byte-order mark, in both UTF-8 and UTF-16.
-    """
-    wide = b"\xff\xfe" + passphrase.encode("utf-16-le", "surrogatepass")
-    return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")
-
-
 def encrypt(data: bytes, passphrase: str) -> bytes:
     """Encrypt `data` with the passphrase. Raises `UsageError` if the passphrase is too short."""
     check_length(passphrase)
@@ -66,9 +58,9 @@ def encrypt(data: bytes, passphrase: str) -> bytes:
     return MAGIC + msgspec.msgpack.encode(_File(encoded, body))
 
 
-def decrypt(file: bytes, passphrase: str) -> bytes:
-    """Decrypt a key backup that `encrypt` has encrypted. Raises `DamagedError` if the file has another format, and
-    `NotAllowedError` if the passphrase is wrong or the file was altered.
+def decrypt(file: bytes, entered: bytes) -> bytes:
+    """Decrypt a key backup with the passphrase in the first line of `entered`. Raises `DamagedError` if the file has
+    another format, and `NotAllowedError` if the passphrase is wrong or the file was altered.
     """
     mark = _MARK.match(file)
     format_number.check_supported("the encrypted key backup", format_number.FIRST if mark is None else int(mark[1]))
@@ -81,12 +73,23 @@ def decrypt(file: bytes, passphrase: str) -> bytes:
             raise errors.DamagedError(
                 f"the key backup uses unsupported encryption parameters (scrypt cost {header.cost})"
             )
-        key = _key(header, passphrase)
-        return aead.AESGCM(key).decrypt(header.nonce, parts.body, MAGIC + parts.header)
-    except exceptions.InvalidTag as error:
-        raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from error
+        for passphrase in _candidates(entered):
+            with contextlib.suppress(exceptions.InvalidTag):
+                return aead.AESGCM(_key(header, passphrase)).decrypt(header.nonce, parts.body, MAGIC + parts.header)
     except (msgspec.DecodeError, ValueError) as error:
         raise errors.DamagedError(f"the encrypted key backup cannot be read: {redaction.reason(error)}") from error
+    raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered")
+
+
+def _candidates(entered: bytes) -> list[str]:
+    """Return the passphrase, followed by the forms in which a key backup of release 0.1.0 may be encrypted with it:
+    the first line of the passphrase file as it was saved, including any byte-order mark.
+    """
+    forms = [entered]
+    with contextlib.suppress(decoding.NotTextError):
+        text = decoding.secret(entered).partition("\n")[0]
+        forms = [text.encode(), entered, text.encode("utf-8-sig"), text.encode("utf-16")]
+    return list(dict.fromkeys(re.split(b"[\r\n]", form)[0].decode(errors="surrogateescape") for form in forms))
 
 
 def _key(header: _Header, passphrase: str) -> bytes:

@@ -111,9 +111,7 @@ def access_from_options(
         return None
     parsed = access.parse_address(address)
     ca_pem = "" if ca_file is None else _read(ca_file, pem.certificates)
-    user, password = (
-        ("", "") if user_file is None else access.parse_user(secret_input.read_file(user_file, new=True)[0])
-    )
+    user, password = ("", "") if user_file is None else access.parse_user(secret_input.read_file(user_file))
     cert_pem, key_pem = _client_certificate(cert_file, key_file)
     return access.validate_credentials(access.Access(parsed, ca_pem, user, password, cert_pem, key_pem))
 

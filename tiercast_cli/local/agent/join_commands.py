@@ -85,7 +85,7 @@ def join(  # noqa: PLR0913 one parameter per option
     if now and local_address:
         raise errors.UsageError("--now cannot be combined with --local-address, which the service does not use")
     if line == STDIN:
-        (line,) = secret_input.read_stdin(sys.stdin.buffer, new=True)
+        line = secret_input.read_stdin(sys.stdin.buffer)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
         _reexec_without_token(line)
     from nodeagent.main import disk_space, join_client, join_server  # noqa: PLC0415 as above

@@ -37,7 +37,7 @@ Say = Callable[[str], None]
 
 class Request(msgspec.Struct, frozen=True):
     file: pathlib.Path
-    passphrases: tuple[str, ...]
+    passphrase: str
     layout: settings.ServerDirectoryLayout
     listen_s: float
     address: str = ""
@@ -120,7 +120,7 @@ def _read_and_verify_archive(
 ) -> tuple[backup_archive.Manifest, recovery.StoredState, tuple[backup_archive.Artifact, ...]]:
     """Read the whole archive. Return its manifest, its store, and the artifacts whose content it lacks."""
     with request.file.open("rb") as file:
-        reader = backup_archive.Reader(file, request.passphrases, _progress("verifying the archive", say))
+        reader = backup_archive.Reader(file, request.passphrase, _progress("verifying the archive", say))
         manifest, loaded = reader.manifest, files.load_archived(reader)
         missing = reader.check_artifacts()
     items = tuple(item for _key, item in loaded.state.keys.pairs())
@@ -133,7 +133,7 @@ def _read_and_verify_archive(
 
 def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> None:
     with request.file.open("rb") as file:
-        reader = backup_archive.Reader(file, request.passphrases, _progress("unpacking the artifacts", say))
+        reader = backup_archive.Reader(file, request.passphrase, _progress("unpacking the artifacts", say))
         for _piece in reader.part():
             pass  # the snapshot
         artifacts.create()

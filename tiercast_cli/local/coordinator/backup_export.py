@@ -33,9 +33,9 @@ def export(file: pathlib.Path, prefix: str, passphrase_file: str | None, *, base
     if hint := key_names.leading_slash_hint(prefix):
         raise errors.UsageError(f"only keys under {key_names.ROOT} can be exported from a backup", hint=hint)
     start = os.fsencode(key_names.absolute(prefix))
-    passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
+    passphrase = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
     with file.open("rb") as opened:
-        reader = backup_archive.Reader(opened, passphrases)
+        reader = backup_archive.Reader(opened, passphrase)
         stored = files.load_archived(reader).state.keys
 
     def read(own: bytes) -> dict[bytes, bytes]:

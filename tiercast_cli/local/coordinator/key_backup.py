@@ -6,7 +6,7 @@ and `tiercast store recover` fetches the configuration from the running servers.
 """
 
 import pathlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import msgspec
 
@@ -66,8 +66,8 @@ def export(
     return backup
 
 
-def restore(layout: settings.ServerDirectoryLayout, file: bytes, passphrase: str) -> Backup:
-    """Atomically create the server's directory from a key backup.
+def restore(layout: settings.ServerDirectoryLayout, file: bytes, passphrase: bytes) -> Backup:
+    """Atomically create the server's directory from a key backup and its undecoded passphrase.
 
     Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong, `DamagedError`
     if the backup is corrupt, and `OSError` if the directory cannot be written.
@@ -89,19 +89,6 @@ def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
     authority_keys, identity = authority.Authority.load(root), authority.Identity.load(root)
     if authority_keys.cluster != identity.cluster:
         raise errors.DamagedError("the backup contains keys from two different systems")
-
-
-def restore_trying_passphrases(layout: settings.ServerDirectoryLayout, file: bytes, readings: Sequence[str]) -> Backup:
-    """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,
-    which are tried in order. Raises the same errors as `restore`.
-    """
-    *others, last = readings
-    for passphrase in others:
-        try:
-            return restore(layout, file, passphrase)
-        except errors.NotAllowedError:
-            continue
-    return restore(layout, file, last)
 
 
 def _decode_backup(data: bytes) -> Backup:

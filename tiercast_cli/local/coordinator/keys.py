@@ -14,16 +14,6 @@ from tiercast_cli.console import command_group, passphrase_option, yes_option
 from tiercast_core.host import secret_input
 
 
-def _read_passphrase_variants(file: str | None, *, new: bool) -> tuple[str, ...]:
-    """Read the passphrase. For an existing backup, add the variants that release 0.1.0 may have used."""
-    variants = passphrase_option.read(file, sys.stdin.buffer, new=new)
-    if new:
-        return variants
-    from tiercast_core.trust import passphrases  # noqa: PLC0415 heavy, and only this needs it
-
-    return tuple(dict.fromkeys((*variants, *passphrases.legacy_variants(variants[0]))))
-
-
 @click.command(name="export-keys")
 @click.option(
     "-o",
@@ -42,7 +32,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     from tiercast.common import clock  # noqa: PLC0415 heavy, and only these commands need it
     from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415
 
-    (passphrase,) = _read_passphrase_variants(passphrase_file, new=True)
+    passphrase = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=True)
     if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
     backup = key_backup.export(settings.find_layout(os.environ, directory), output, passphrase, clock.SystemClock())
@@ -68,9 +58,8 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415 as above
 
     layout = settings.find_layout(os.environ, directory)
-    backup = key_backup.restore_trying_passphrases(
-        layout, file.read_bytes(), _read_passphrase_variants(passphrase_file, new=False)
-    )
+    entered = passphrase_option.read_bytes(passphrase_file, sys.stdin.buffer, new=False)
+    backup = key_backup.restore(layout, file.read_bytes(), entered)
     click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)
     click.echo(f"  tiercast store recover --dir {layout.quoted_root} --ask ADDRESS   (any running server)", err=True)

@@ -55,7 +55,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
 def _read_new_password(name: str, *, from_stdin: bool) -> str:
     """Read the new password from standard input or a prompt. Raises `UsageError` if neither is available."""
     if from_stdin:
-        return secret_input.read_stdin(sys.stdin.buffer, new=True)[0]
+        return secret_input.read_stdin(sys.stdin.buffer)
     if not sys.stdin.isatty():
         raise errors.UsageError(
             "cannot prompt for the password without a terminal",

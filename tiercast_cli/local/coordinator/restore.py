@@ -67,8 +67,8 @@ def restore(  # noqa: PLR0913 one parameter per option
     if isolated and (supersede or revision is not None):
         raise errors.UsageError(f"--isolated cannot be combined with {'--supersede' if supersede else '--revision'}")
     layout = settings.find_layout(os.environ, directory)
-    passphrases = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
-    request = archive_restore.Request(file, passphrases, layout, listen_s, address, supersede)
+    passphrase = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=False)
+    request = archive_restore.Request(file, passphrase, layout, listen_s, address, supersede)
     run = f"tiercast server run{settings.dir_option(directory)}"
     if isolated:
         contexts_file = archive_restore.restore_isolated(request, click.echo, recovery_options.print_progress)

@@ -132,16 +132,16 @@ def test_an_interrupted_restore_of_keys_finishes_when_it_is_repeated(
     key_backup.export(layout, copy, PASSPHRASE, mic_world.Clock())
     killing.at(0)
     data = copy.read_bytes()
-    key_backup.restore(settings.ServerDirectoryLayout(tmp_path / "whole"), data, PASSPHRASE)
+    key_backup.restore(settings.ServerDirectoryLayout(tmp_path / "whole"), data, PASSPHRASE.encode())
     points = killing.points
     for until in range(1, points + 1):
         target = settings.ServerDirectoryLayout(tmp_path / f"new{until}")
         killing.at(until)
         with pytest.raises(KilledError):
-            key_backup.restore(target, data, PASSPHRASE)
+            key_backup.restore(target, data, PASSPHRASE.encode())
         killing.at(0)
         try:
-            key_backup.restore(target, data, PASSPHRASE)
+            key_backup.restore(target, data, PASSPHRASE.encode())
         except errors.InUseError:
             assert until == points, "whole by then"
         for name, kept in _files(layout.root):

@@ -14,7 +14,7 @@ WORDS = "green table river stone"
 
 def read(data, *, new):
     warnings = []
-    return passphrase_option.read("-", io.BytesIO(data), new=new, warn=warnings.append)[0], len(warnings)
+    return passphrase_option.read("-", io.BytesIO(data), new=new, warn=warnings.append), len(warnings)
 
 
 @pytest.mark.parametrize("heading", ["# backup passphrase", "-----BEGIN PRIVATE KEY-----", "[backup secrets]"])
@@ -39,7 +39,7 @@ def test_a_pipe_that_stays_open_does_not_block():
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:
         sink.write(f"{WORDS}\n".encode())
-        assert passphrase_option.read("-", source, new=True) == (WORDS,)
+        assert passphrase_option.read("-", source, new=True) == WORDS
 
 
 @pytest.mark.parametrize("has_unnamed_files", [True, False])

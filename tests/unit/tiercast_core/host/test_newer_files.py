@@ -71,7 +71,7 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
     "members.file": (later(), lambda place: handover.decode(_read(place, "members.file"))),
     "c1.keys": (
         b"tiercast-sealed/2\nbytes",
-        lambda place: passphrases.decrypt(_read(place, "c1.keys"), "secret"),
+        lambda place: passphrases.decrypt(_read(place, "c1.keys"), b"secret"),
     ),
     "backup": (
         msgspec.msgpack.encode({"format": 2}),

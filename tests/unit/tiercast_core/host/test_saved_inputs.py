@@ -22,13 +22,13 @@ from tests.support import fake_mic_people, terminal
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import clock
-from tiercast.connection import contexts
+from tiercast_cli.console import passphrase_option
 from tiercast_cli.local.agent import join_commands
-from tiercast_cli.local.coordinator import keys, reset_admin
+from tiercast_cli.local.coordinator import reset_admin
 from tiercast_cli.releases import plan_file
 from tiercast_core import names
 from tiercast_core.host import secret_input
-from tiercast_core.trust import authority, join_lines
+from tiercast_core.trust import authority, join_lines, passphrases
 
 Verb = base.Verb
 PASSWORD = "müde Katze, blaues Haus"
@@ -72,12 +72,11 @@ def given(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Given:
 
 
 def passphrase_of_a_file(given: Given) -> Any:
-    return keys._read_passphrase_variants(str(given.file), new=True)
+    return passphrase_option.read(str(given.file), io.BytesIO(), new=True)
 
 
 def passphrase_by_stdin(given: Given) -> Any:
-    given.patched.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given.data)))
-    return keys._read_passphrase_variants("-", new=True)
+    return passphrase_option.read("-", io.BytesIO(given.data), new=True)
 
 
 def password_of_reset_admin(given: Given) -> Any:
@@ -92,7 +91,7 @@ def password_of_reset_admin(given: Given) -> Any:
     done = click.testing.CliRunner().invoke(reset_admin.reset_admin, words, input=given.data)
     if done.exception:
         raise done.exception
-    return (requests[0].password,)
+    return requests[0].password
 
 
 def requested_field(verb: Verb, field: str, *words: str) -> Callable[[Given], Any]:
@@ -100,7 +99,7 @@ def requested_field(verb: Verb, field: str, *words: str) -> Callable[[Given], An
         done = given.cli.run(*words, stdin=given.data)
         if done.exit:
             raise errors.UsageError(done.stderr)
-        return (getattr(given.cli.system.request(verb), field),)
+        return getattr(given.cli.system.request(verb), field)
 
     return run
 
@@ -118,7 +117,7 @@ SECRETS = {
 @pytest.mark.parametrize("kind", SECRETS)
 def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
     given.file.write_bytes(SECRET_FORMS[form](PASSWORD + "\n"))
-    assert SECRETS[kind](given) == (PASSWORD,)
+    assert SECRETS[kind](given) == PASSWORD
 
 
 @pytest.mark.parametrize("text", [f"{PASSWORD} ", f" {PASSWORD}", PASSWORD.replace(" ", "\xa0")])
@@ -299,37 +298,36 @@ def of_version_0_1_0(file: pathlib.Path) -> str:
         return opened.readline().rstrip("\r\n")
 
 
+def sealed_by_version_0_1_0(given: Given) -> bytes:
+    given.patched.setattr(passphrases, "COST", 2)
+    return passphrases.encrypt(b"keys", of_version_0_1_0(given.file))
+
+
+def opened(sealed: bytes, given: Given) -> bytes:
+    return passphrases.decrypt(sealed, passphrase_option.read_bytes(str(given.file), io.BytesIO(), new=False))
+
+
 @pytest.mark.parametrize("form", [*SECRET_FORMS, "Latin-1", "no text"])
 def test_what_was_sealed_by_a_file_is_opened_by_that_file(form: str, given: Given) -> None:
     others = {"Latin-1": PASSWORD.encode("latin-1"), "no text": b"\x01\xfe\0\x07 and more than twelve\n"}
     given.file.write_bytes(others.get(form) or SECRET_FORMS[form](PASSWORD + "\n"))
-    readings = keys._read_passphrase_variants(str(given.file), new=False)
-    assert of_version_0_1_0(given.file) in readings
-    assert readings[0] == PASSWORD or form in others
+    assert opened(sealed_by_version_0_1_0(given), given) == b"keys"
 
 
 @pytest.mark.parametrize("form", ["Notepad", "PowerShell", "UTF-8 with a mark"])
 def test_what_was_sealed_by_a_file_with_a_mark_is_opened_by_typing(form: str, given: Given) -> None:
     given.file.write_bytes(FORMS[form](PASSWORD + "\n"))
-    sealed_by = of_version_0_1_0(given.file)
-    assert sealed_by != PASSWORD
-    given.file.write_text(PASSWORD)
-    assert sealed_by in keys._read_passphrase_variants(str(given.file), new=False)
+    assert of_version_0_1_0(given.file) != PASSWORD
+    sealed = sealed_by_version_0_1_0(given)
+    given.file.write_bytes(PASSWORD.encode())
+    assert opened(sealed, given) == b"keys"
 
 
-def test_a_password_that_was_set_with_a_mark_still_logs_in_by_its_file(given: Given) -> None:
-    wrong = base.Problem("unauthenticated", "wrong name or password")
-    given.cli.system.answers[Verb.LOGIN] = [wrong, fake_mic_people.ISSUED]
+def test_a_wrong_password_is_sent_once(given: Given) -> None:
+    given.cli.system.answers[Verb.LOGIN] = base.Problem("unauthenticated", "wrong name or password")
     done = given.cli.run("login", "bob@branch", "--password-stdin", stdin=FORMS["Notepad"](PASSWORD + "\n"))
-    assert (done.exit, contexts.read(contexts.path(given.cli.environment)).contexts["demo"].token) == (
-        0,
-        fake_mic_people.ISSUED.token,
-    )
-    requests = [one.password for verb, one in given.cli.system.requests if verb == Verb.LOGIN]
-    assert requests == [PASSWORD, f"\ufeff{PASSWORD}"]
-    given.cli.system.answers[Verb.LOGIN] = wrong
-    assert given.cli.run("login", "bob@branch", "--password-stdin", stdin=PASSWORD.encode()).exit == 9
-    assert [verb for verb, _ in given.cli.system.requests].count(Verb.LOGIN) == 3, "one try where nothing differs"
+    assert (done.exit, given.cli.system.request(Verb.LOGIN).password) == (9, PASSWORD)
+    assert [verb for verb, _ in given.cli.system.requests].count(Verb.LOGIN) == 1
 
 
 def test_a_line_is_not_waited_behind() -> None:
@@ -339,4 +337,4 @@ def test_a_line_is_not_waited_behind() -> None:
         def read(self, _size: int | None = -1) -> bytes:
             raise AssertionError("more than a line was read")
 
-    assert secret_input.read_stdin(Open(f"{PASSWORD}\n".encode()), new=True) == (PASSWORD,)
+    assert secret_input.read_stdin(Open(f"{PASSWORD}\n".encode())) == PASSWORD

@@ -23,13 +23,13 @@ def encrypted(data=PLAIN):
     return b"".join(archive_cipher.encrypt([data[:7], data[7:]], PASSPHRASE))
 
 
-def decrypted(data, *variants):
-    return b"".join(archive_cipher.decrypt(io.BytesIO(data).read, variants or [PASSPHRASE]))
+def decrypted(data, passphrase=PASSPHRASE):
+    return b"".join(archive_cipher.decrypt(io.BytesIO(data).read, passphrase))
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK])
-def test_data_of_any_size_is_decrypted_with_any_matching_variant(size):
-    assert decrypted(encrypted(PLAIN[:size]), "another passphrase", PASSPHRASE) == PLAIN[:size]
+def test_data_of_any_size_is_decrypted(size):
+    assert decrypted(encrypted(PLAIN[:size])) == PLAIN[:size]
 
 
 def test_a_wrong_passphrase_is_not_reported_as_damage():

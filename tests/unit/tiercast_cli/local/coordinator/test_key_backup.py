@@ -52,7 +52,7 @@ def test_what_comes_back_is_what_was_there_for_its_owner_alone(
     first: settings.ServerDirectoryLayout, backup: pathlib.Path, tmp_path: pathlib.Path
 ) -> None:
     layout = settings.ServerDirectoryLayout(tmp_path / "again")
-    key_backup.restore(layout, backup.read_bytes(), PASSPHRASE)
+    key_backup.restore(layout, backup.read_bytes(), PASSPHRASE.encode())
     assert files(layout.root) == files(first.root)
     assert "identity/authority/ca.key" in files(layout.root)
     for one in (layout.root, *layout.root.rglob("*"), backup):
@@ -73,15 +73,15 @@ def test_a_wrong_passphrase_and_a_changed_byte_are_refused_and_leave_nothing(
 ) -> None:
     layout, good = settings.ServerDirectoryLayout(tmp_path / "again"), backup.read_bytes()
     with pytest.raises(errors.NotAllowedError):
-        key_backup.restore(layout, good, PASSPHRASE + "!")
+        key_backup.restore(layout, good, PASSPHRASE.encode() + b"!")
     for place in (len(passphrases.MAGIC) + 20, len(good) // 2, len(good) - 1):
         bad = bytearray(good)
         bad[place] ^= 1
         with pytest.raises((errors.NotAllowedError, errors.DamagedError)):
-            key_backup.restore(layout, bytes(bad), PASSPHRASE)
+            key_backup.restore(layout, bytes(bad), PASSPHRASE.encode())
     for cut in (b"", good[:10], good[:100], b"x" * 500):
         with pytest.raises(errors.DamagedError):
-            key_backup.restore(layout, cut, PASSPHRASE)
+            key_backup.restore(layout, cut, PASSPHRASE.encode())
     assert not layout.root.exists()
 
 
@@ -91,7 +91,7 @@ def test_it_is_never_written_over_anything_and_never_put_into_a_used_directory(
     with pytest.raises(errors.InUseError):
         key_backup.export(first, backup, PASSPHRASE, clock.SystemClock())
     with pytest.raises(errors.InUseError):
-        key_backup.restore(first, backup.read_bytes(), PASSPHRASE)
+        key_backup.restore(first, backup.read_bytes(), PASSPHRASE.encode())
 
 
 def test_a_short_passphrase_and_a_server_without_the_authority_are_refused(
@@ -122,6 +122,6 @@ def test_the_passphrase_comes_from_a_file_or_standard_input_and_nobody_is_waited
         assert done.exit_code == 0, done.output
         assert PASSPHRASE not in done.output
         back = settings.ServerDirectoryLayout(tmp_path / f"back{number}")
-        key_backup.restore(back, output.read_bytes(), PASSPHRASE)
+        key_backup.restore(back, output.read_bytes(), PASSPHRASE.encode())
     nobody = runner.invoke(keys.export_keys, [*where, "-o", str(tmp_path / "never")])
     assert isinstance(nobody.exception, errors.UsageError)
