@@ -7,6 +7,9 @@ import os
 import socket
 import ssl
 
+from tiercast import errors
+from tiercast.connection import pem
+
 _WRONG_NAME = frozenset({62, 64})  # OpenSSL's messages for these verification errors quote the host
 
 
@@ -30,11 +33,11 @@ def tls_context(ca_pem: str) -> ssl.SSLContext:
     """Return a context that trusts only the CAs in `ca_pem`, or those of the operating system if `ca_pem` is empty.
     The function reads files, so that a newly installed CA counts at once. Raises `InvalidCaError`.
     """
-    # A file may begin with a byte order mark, and have comments in any language between its certificates.
-    certificates = ca_pem.replace("\ufeff", "\n").encode("ascii", "replace").decode()
     try:
-        context = ssl.create_default_context(cadata=certificates or None)
-    except (ssl.SSLError, ValueError):
+        # An empty text would select the CAs of the operating system, so a blank CA must not become empty.
+        certificates = pem.certificates(ca_pem.encode()) + "\n" if ca_pem else None
+        context = ssl.create_default_context(cadata=certificates)
+    except (errors.UsageError, ssl.SSLError, ValueError):
         raise InvalidCaError("the configured CA is not a valid certificate") from None
     # Python 3.13 changed both defaults. A CA that curl accepts must work on every coordinator.
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN

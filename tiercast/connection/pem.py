@@ -11,7 +11,7 @@ import textwrap
 from tiercast import errors
 from tiercast.common import decoding
 
-_CERTIFICATES = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----\n?", re.DOTALL)
+_CERTIFICATES = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----", re.DOTALL)
 _DER = b"\x30\x82"  # a DER sequence of 256 bytes or more
 
 
@@ -25,7 +25,7 @@ def certificates(data: bytes) -> str:
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
     if text.isascii() and "PRIVATE KEY-----" not in text:
         return text
-    result = "".join(_CERTIFICATES.findall(text))
+    result = "".join(f"{block}\n" for block in _CERTIFICATES.findall(text))
     if not result or not result.isascii():
         raise errors.UsageError(
             "the file contains no certificate",

@@ -6,7 +6,6 @@ silently.
 """
 
 import pathlib
-import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -27,10 +26,7 @@ WITH_OPTIONS = 2
 STEPS = "steps"
 """The verdict for a change that needs a migration."""
 PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings
-_MARK = b'"tiercast_plan"'
-_START_BYTES = 256
-_OBJECT = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?\s*\{")
-"""Matches the start of a JSON object in every encoding, after zero bytes have been removed."""
+_MARK = '"tiercast_plan"'
 
 
 class SavedPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,19 +111,16 @@ def read(words: Sequence[str]) -> SavedPlan | None:
         return None
     try:
         with pathlib.Path(words[0]).open("rb") as file:
-            start = file.read(_START_BYTES).replace(b"\0", b"")
-            if not _OBJECT.match(start):
-                return None
-            file.seek(0)
-            data = file.read(PLAN_BYTES)
-            if _MARK not in data.replace(b"\0", b""):
-                return None
-        text = decoding.document(data)
+            text = decoding.document(file.read(PLAN_BYTES))
+        if _MARK not in text or not text.lstrip().startswith("{"):
+            return None
         _check_format(words[0], text)
         plan = msgspec.json.decode(text, type=SavedPlan)
     except OSError as error:
         raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(error)}") from error
-    except (msgspec.DecodeError, decoding.NotTextError) as error:
+    except decoding.NotTextError:
+        return None  # the reader of documents reports the position
+    except msgspec.DecodeError as error:
         raise errors.UsageError(
             f"the plan file {words[0]} is damaged: {redaction.reason(error)}",
             hint="run `tiercast plan --out` again to create a new plan file",

@@ -3,7 +3,7 @@
 import pathlib
 
 from tiercast import errors
-from tiercast.common import redaction
+from tiercast.common import decoding, redaction
 from tiercast.connection import http_proxy
 from tiercast_core.host import disk
 
@@ -34,7 +34,9 @@ def store(server_directory: pathlib.Path, proxy: http_proxy.Proxy | None) -> Non
 def load(server_directory: pathlib.Path) -> http_proxy.Proxy | None:
     """Return the server's proxy, if it has one. An invalid URL fails each connection through the proxy."""
     try:
-        url = (server_directory / FILE).read_text(encoding="utf-8-sig", errors="replace").strip()
+        url = decoding.document((server_directory / FILE).read_bytes()).strip()
     except OSError:
         return None
+    except decoding.NotTextError:
+        url = "http://"  # invalid, so that no connection bypasses the proxy
     return http_proxy.Proxy(_ORIGIN, url) if url else None

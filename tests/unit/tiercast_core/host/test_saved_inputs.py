@@ -16,18 +16,20 @@ import msgspec
 import pytest
 
 from bench import compare, saved
+from coordinator.external import connections
 from coordinator.runtime.store import control_socket, engine
 from nodeagent.main import join_server
 from tests.support import fake_mic_people, terminal
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import clock
+from tiercast.connection import http_proxy
 from tiercast_cli.console import passphrase_option
 from tiercast_cli.local.agent import join_commands
 from tiercast_cli.local.coordinator import reset_admin
 from tiercast_cli.releases import plan_file
 from tiercast_core import names
-from tiercast_core.host import secret_input
+from tiercast_core.host import proxy_setting, secret_input
 from tiercast_core.trust import authority, join_lines, passphrases
 
 Verb = base.Verb
@@ -221,6 +223,34 @@ def test_a_certificate_is_the_one_that_was_meant(read: Callable[[Given], str], f
     found = read(given)
     assert join_lines.ca_fingerprint(found.encode("ascii")) == join_lines.ca_fingerprint(CA.ca_pem)
     assert "PRIVATE" not in found
+
+
+@pytest.mark.parametrize("layout", ["\ufeff{0}\n", "# Société\r\n{0}\r\n", "\ufeff{0}\ufeff{0}"])
+def test_the_ca_of_a_service_may_have_marks_and_comments(layout: str) -> None:
+    assert len(connections.tls_context(layout.format(PEM.strip())).get_ca_certs()) == 1
+
+
+@pytest.mark.parametrize("text", [" ", "\ufeff", "Société"])
+def test_a_blank_ca_does_not_select_the_cas_of_the_machine(text: str) -> None:
+    with pytest.raises(connections.InvalidCaError):
+        connections.tls_context(text)
+
+
+# --- a server's proxy -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_an_edited_proxy_file_names_the_same_proxy(form: str, tmp_path: pathlib.Path) -> None:
+    (tmp_path / proxy_setting.FILE).write_bytes(FORMS[form]("http://proxy.example:3128\n"))
+    assert proxy_setting.load(tmp_path) == proxy_setting.parse("http://proxy.example:3128")
+
+
+def test_a_proxy_file_that_is_not_text_fails_the_connection(tmp_path: pathlib.Path) -> None:
+    (tmp_path / proxy_setting.FILE).write_bytes(b"http://z\xf6e@proxy.example:3128")
+    proxy = proxy_setting.load(tmp_path)
+    assert proxy is not None
+    with pytest.raises(http_proxy.ProxyError):
+        proxy.request("hq.example:7401")
 
 
 # --- JSON that a command wrote and a person moved ---------------------------------------------------------------------
