@@ -4,9 +4,8 @@ or DER as Windows exports it.
 Invariant: the result is ASCII PEM and never includes a private key from the same file.
 """
 
-import base64
 import re
-import textwrap
+import ssl
 
 from tiercast import errors
 from tiercast.common import decoding
@@ -20,8 +19,7 @@ def certificates(data: bytes) -> str:
     if the file contains no certificate.
     """
     if data.startswith(_DER):
-        lines = textwrap.wrap(base64.b64encode(data).decode(), 64)
-        return "\n".join(["-----BEGIN CERTIFICATE-----", *lines, "-----END CERTIFICATE-----", ""])
+        return ssl.DER_cert_to_PEM_cert(data)
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
     if text.isascii() and "PRIVATE KEY-----" not in text:
         return text
