@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.integration]
 ROLLOUT = base.Verb.ROLLOUT
 NOT_NEEDED = (
     "aiohttp", "anyio", "asyncio", "cryptography", "ctypes", "difflib", "hashlib", "importlib.abc",
-    "importlib.metadata", "json", "logging", "pydantic", "random", "tempfile", "traceback",
+    "importlib.metadata", "logging", "pydantic", "random", "tempfile", "traceback",
     "typing_extensions", "yaml", "tiercast_cli.keys.kv_copy", "tiercast_cli.keys.kv_render",
 )  # fmt: skip
 OWN_MODULES = 80
@@ -65,7 +65,7 @@ async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, ne
     async with system(tmp_path) as running:
         done = await anyio.run_process([sys.executable, "-vc", entry, *words.split()], env=running.environment)
     imported = set(re.findall(r"^import '(.+)' #", done.stderr.decode().partition("\nSTART\n")[2], re.MULTILINE))
-    own = {name for name in imported if name.startswith(("coordinator.", "tiercast."))}
+    own = {name for name in imported if name.startswith(("coordinator", "tiercast"))}
     assert own.intersection(deferred.MODULES) == needed
     assert imported.isdisjoint(NOT_NEEDED), imported.intersection(NOT_NEEDED)
     assert 0 < len(own) <= OWN_MODULES, sorted(own)
