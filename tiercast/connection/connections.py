@@ -1,7 +1,7 @@
 """Opens TLS connections to the API, directly or through a proxy, and keeps idle ones for later requests.
 
 The sockets are non-blocking and belong to no event loop, so any thread and any runtime can use the next idle
-connection.
+connection. httpx is not used, because importing it adds almost 40% to the instructions of `tiercast kv get`.
 """
 
 import collections

@@ -1,5 +1,8 @@
 """Encodes HTTP/1.1 requests and decodes responses, without I/O. The standard library can do that only on a blocking
 socket.
+
+h11 is not used, because it takes 47 µs for a small request and its response, and this module 6 µs. The difference is
+15% of a whole `get`. Importing h11 also adds 10% to the instructions of `tiercast kv get`.
 """
 
 import re

@@ -1,7 +1,8 @@
 """Formats plain data as YAML in block style, with short lists on one line. The module is pure.
 
-PyYAML's writer is not used, because it escapes emoji and tabs and takes ten times as long. Any YAML parser reads the
-output back as the same data.
+PyYAML's writer is not used, because it escapes emoji and tabs, and leaves the strings `1e3` and `0o17` unquoted, which
+YAML 1.2 reads as numbers. For 2,000 roles, it also takes over three times as long with libyaml, and over ten times as
+long without it. Any YAML parser reads this module's output back as the same data.
 """
 
 import re
