@@ -56,6 +56,13 @@ PASSWORD = "four or five words"
 BODY = b'{"a":"' + bytes(range(97, 123)) * 40 + b'"}'
 
 
+class _FirstBye(messages.Frame, frozen=True, tag=messages.Bye.__struct_config__.tag):
+    """The fields of `Bye` with which every release has recorded its framing."""
+
+    reason: str
+    retry_after_s: float
+
+
 def fixed() -> dict[str, Any]:
     """By names that never change. A list becomes one row for each value, so that values can be added."""
     found = {**_numbers(), **_files(), **_store_keys(), **_etcd(), **_framing(), **_proofs()}
@@ -156,7 +163,7 @@ def _framing() -> dict[str, Any]:
         "journal record": records.encode(records.Record(records.ENTRY, 7, 8, b"payload"), 9, 10).hex(),
         "journal record kind": list(kinds),
         "ledger file framing": ledger._add_checksum(b"payload").hex(),
-        "hop frame": wire.encode(messages.Bye("reason", 1.5)).hex(),
+        "hop frame": wire.encode(_FirstBye("reason", 1.5)).hex(),
         "raft header": [peer_connection.HEAD.format, peer_connection.LAST, peer_connection.BULK],
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),
         "door preface": streams.JOIN.preface.decode(),

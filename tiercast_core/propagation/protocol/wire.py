@@ -74,10 +74,7 @@ class UnknownFrameError(errors.ProtocolError):
 
 def encode(frame: messages.AnyFrame) -> bytes:
     """Encode a frame with its length prefix. The payload must not exceed `limits.FRAME_BYTES`."""
-    if type(frame) is messages.Bye and not frame.referrals:  # the empty list is not sent
-        payload = _ENCODER.encode((frame.__struct_config__.tag, frame.reason, frame.retry_after_s))
-    else:
-        payload = _ENCODER.encode(frame)
+    payload = _ENCODER.encode(frame)
     assert len(payload) <= limits.FRAME_BYTES, f"frame of {len(payload)} bytes: {type(frame).__name__}"
     return len(payload).to_bytes(HEADER_BYTES, "big") + payload
 
