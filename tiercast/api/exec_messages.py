@@ -28,8 +28,6 @@ TAKEN_OVER = "another command has resumed the upload"
 
 ANY_MODE = 0o666
 """The mode of an upload's source if the caller does not state it."""
-READ_BY_OTHERS = 0o044
-"""A file that lacks one of these permissions is private."""
 
 STDOUT, STDERR = 1, 2
 HEADER_BYTES = 5
@@ -86,11 +84,6 @@ class InputStatus(msgspec.Struct, frozen=True):
     """How much more it can accept now."""
     is_closed: bool = False
     """Whether the input has ended, or the session takes no more of it."""
-
-
-def is_private(mode: int) -> bool:
-    """Return whether a file with this mode is unreadable for its group or for other users."""
-    return mode & READ_BY_OTHERS != READ_BY_OTHERS
 
 
 def frame(descriptor: int, data: bytes) -> bytes:

@@ -100,7 +100,7 @@ class Operation(Generic[Request, Response]):
         """Decode a request that is not signed. Raises `UsageError` if the request cannot be read."""
         assert not self.signed
         if not data and not self.binary and issubclass(self.request, msgspec.Struct):
-            data = b"{}"  # from an older release, in which the request had no fields
+            data = b"{}"  # a sender may omit a request whose fields all have defaults
         return self._decode(data, self.request, errors.UsageError)
 
     def encode_response(self, response: Response) -> bytes:
@@ -158,13 +158,14 @@ EXEC_READ = Operation(
     "exec-read", exec_orders.ReadOutput, exec_messages.OutputChunk, _PARENT, signed="exec-read", binary=True
 )
 EXEC_INPUT = Operation("exec-input", exec_orders.TerminalInput, int, _PARENT, signed="exec-input")
-EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, signed="exec-run")
 EXEC_PUT = Operation("exec-put", exec_orders.Put, _Empty, _PARENT, signed="exec-put")
-EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, signed="exec-put-private")
 EXEC_CONNECT = Operation("exec-connect", exec_orders.ConnectToLocalPort, _Empty, _PARENT, signed="exec-connect")
 EXEC_WRITE = Operation(
     "exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, signed="exec-write", binary=True
 )
+# Only a coordinator of 0.12.0 sends these two, during an upgrade.
+EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, signed="exec-run")
+EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, signed="exec-put-private")
 
 # From the coordinator to a site relay
 HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, HandlingComponent.RELAY, binary=True)

@@ -135,11 +135,10 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: re
         f"as the role {request.role}": request.role,
     }
     summary = shlex.join(request.command) + "".join(f" ({note})" for note, applies in notes.items() if applies)
-    needs_new_server = request.stdin or request.separate_stderr or request.role
     limit_bytes = limits.EXEC_OUTPUT_BYTES * (1 + exec_messages.HEADER_BYTES * request.separate_stderr)
     task = _Task(
         summary,
-        (operations.EXEC_RUN if needs_new_server else operations.EXEC_START, order),
+        (operations.EXEC_START, order),
         exec_policy.SessionNeeds(role=request.role),
         math.inf if request.terminal or request.unlimited else limit_bytes,
     )
@@ -171,8 +170,7 @@ async def put_file(ctx: context.RequestContext, caller: context.Caller, request:
         mode=request.mode,
     )
     summary = f"upload {request.name} to {place.role}:{request.path} ({request.size} bytes, sha256:{request.digest})"
-    operation = operations.EXEC_PUT_PRIVATE if exec_messages.is_private(request.mode) else operations.EXEC_PUT
-    task = _Task(summary, (operation, order), exec_policy.SessionNeeds(upload=True), 0)
+    task = _Task(summary, (operations.EXEC_PUT, order), exec_policy.SessionNeeds(upload=True), 0)
     return await _audit_and_start_sessions(ctx, caller, request, (place.server,), task)
 
 

@@ -187,22 +187,22 @@ def test_small_pieces_take_at_most_half_of_the_bandwidth():
     assert pacing.free_at == pytest.approx(10.0)
 
 
-@pytest.mark.parametrize(("mode", "operation"), [(0o644, "exec-put"), (0o640, "exec-put-private")])
-async def test_a_private_file_is_sent_as_an_operation_that_an_older_server_rejects(mode, operation):
+async def test_an_upload_that_the_server_rejects_fails():
+    operation = operations.EXEC_PUT.name
     async with running() as (world, mic, tree):
         document = msgspec.to_builtins(mic.ctx.state.document)
         document["sites"]["north"]["labels"][exec_policy.UPLOAD_LABEL] = "true"
         assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
         role = next(one.name for one in mic.ctx.state.expanded.by_server["n1"] if one.type not in model.CORE_TYPES)
         tree.answers[operation] = ("not_allowed", b"")
-        put = remote.Put(id=ID, role=role, path="x", name="x", size=0, digest="0" * 64, mode=mode)
+        put = remote.Put(id=ID, role=role, path="x", name="x", size=0, digest="0" * 64, mode=0o640)
         assert (await world.ask(mic, Verb.EXEC_PUT, put))[0] == ""
         assert await result(world, mic) == "failed"
         assert operation in [getattr(sent.frame, "verb", "") for sent in tree.sent]
 
 
 async def test_a_short_name_selects_the_role_of_each_site_but_only_together_with_a_selector():
-    async with running() as (world, mic, tree):
+    async with running() as (world, mic, _tree):
         document = msgspec.to_builtins(mic.ctx.state.document)
         for site, server in (("north", "n1"), ("central", "c1")):
             document["roles"][f"{site}-till"] = {"type": "process", "params": {"command": ["till"]}}
@@ -212,6 +212,5 @@ async def test_a_short_name_selects_the_role_of_each_site_but_only_together_with
         assert (await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(role="till")))[0] == "not_found"
         _, selected = await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(role="till", site="*"))
         assert [row["server"] for row in selected["servers"]] == ["c1", "n1"]
-        tree.answers[operations.EXEC_RUN.name] = ("", b"")
         await world.ask(mic, Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",), role="till"))
         assert await result(world, mic) == "failed"
