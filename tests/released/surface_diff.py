@@ -15,6 +15,7 @@ CONSTRUCTED = {
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
 ON_PURPOSE = {
     "tiercast compat: the command is removed",
+    "tiercast store rejoin: takes 0 arguments (was 1)",
     "POST /api/admin/v1/cfg/compatibility is removed",
     "environment variable TIERCAST_COMPAT is removed",
     *(

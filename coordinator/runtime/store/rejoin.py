@@ -11,7 +11,6 @@ Invariants:
 """
 
 import contextlib
-import pathlib
 import shutil
 from collections.abc import Iterator
 
@@ -23,12 +22,11 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 from tiercast import errors
-from tiercast_core import names
 
 
-def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
+def rejoin(at: handover.StoreEnv) -> Iterator[str]:
     """Replace this server's store member with an empty one that catches up from the other members, and yield the
-    output lines. `file` is an optional handover file that lists the members.
+    output lines.
 
     Raises `NotFoundError` if the list of members cannot be obtained, `RefusedError` if the store has only one member,
     `IdentityError` if this server is not a member, `DamagedError` if a file is corrupt, and `InUseError` if the
@@ -40,7 +38,7 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
             "the coordinator on this server has its store open", hint="stop it first with `tiercast server stop`"
         )
     member_setup.finish_interrupted_handover(at.layout.store)
-    identity = _identity(at, local_state) if file is None else _identity_from_file(local_state, file)
+    identity = _identity(at, local_state)
     if len(identity.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
@@ -68,13 +66,3 @@ def _identity(at: handover.StoreEnv, local_state: server_state.ServerState) -> j
     if not isinstance(details, copies.LateJoin):
         raise errors.RefusedError("the store is in etcd, so this server has no member to rebuild")
     return member_details.identity(local_state, details)
-
-
-def _identity_from_file(local_state: server_state.ServerState, file: pathlib.Path) -> journal.Identity:
-    """Read the member's identity from a file that `tiercast store members` wrote."""
-    content = handover.decode(file.read_bytes())
-    member_ids = () if content.etcd is not None else membership.parse_members(content.members)
-    own = next((one for one in member_ids if one.server == local_state.identity.server_id), None)
-    if content.cluster != local_state.identity.cluster or own is None:
-        raise errors.IdentityError("the handover file does not list this server as a member of the store")
-    return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

@@ -217,17 +217,13 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 
 
 @store.command()
-@click.argument(
-    "file", required=False, type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False), default=None
-)
 @_DIR
 @yes_option.accepted
-def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
+def rejoin(directory: str | None) -> None:
     """Rebuild this store member from the other members.
 
     Use this command if the member's files are damaged or lost. If the whole machine is lost, use `tiercast token
-    create --replace` instead. FILE, the handover file from `tiercast store members -o`, is optional. Without it, the
-    command asks the other coordinators for the members.
+    create --replace` instead.
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 
@@ -235,7 +231,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
         raise errors.UsageError(
             "cannot rejoin a store that is in etcd", hint="use etcd's own commands to replace an etcd member"
         )
-    for line in rejoin.rejoin(_store_env(directory), file):
+    for line in rejoin.rejoin(_store_env(directory)):
         click.echo(line)
     click.echo(
         f"next: tiercast server run{settings.dir_option(directory)}, unless the server is running; follow the "
