@@ -208,9 +208,9 @@ def overlap(first: bytes, second: bytes) -> bool:
     return first.startswith(second) or second.startswith(first)
 
 
-async def read_prefixes(store: port.Reader, kind: bytes = keys.KV_SCHEMAS) -> list[bytes]:
-    """Return the owned folders, or those with another kind of record, from the store itself."""
-    return [keys.folder_of_record(item.key) for item in (await store.scan(kind)).items]
+async def read_prefixes(store: port.Reader) -> list[bytes]:
+    """Return the owned folders from the store itself."""
+    return [keys.folder_of_record(item.key) for item in (await store.scan(keys.KV_SCHEMAS)).items]
 
 
 async def check_document(store: port.Reader, active: model.Document, new: model.Document) -> None:

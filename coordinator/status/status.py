@@ -401,7 +401,7 @@ async def describe(ctx: context.RequestContext, _caller: context.Caller, request
 async def _with_restart_counts(
     ctx: context.RequestContext, server: names.ServerId, nodes: tuple[base.NodeView, ...]
 ) -> tuple[base.NodeView, ...]:
-    """Add the restart counts of the programs. Servers of older releases do not report them."""
+    """Add the restart counts of the programs."""
     known = await histories.fetch_exit_history(ctx, server)
     replace = msgspec.structs.replace
     return tuple(

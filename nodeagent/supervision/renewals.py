@@ -42,7 +42,6 @@ def try_renew_in_memory(node: pathlib.Path, role: str, stored: ModeGrant, grant:
     is_renewal = stored.until_s > 0 and replace(stored, until_s=grant.until_s) == grant
     if not (is_renewal and 0 < grant.until_s - stored.until_s < DISK_EVERY_S and _has_space(node)):
         return False
-    # The role host of an earlier release, which an upgrade leaves running, names no file.
     state = active_state.read_state(node, role)
     if state is None or not state.renewal_file:
         return False

@@ -10,10 +10,6 @@ from tiercast_core.document.key_schemas import checking
 PREFIX = "/kv/shop/"
 
 
-def schema_of(model):
-    return model.model_json_schema() if hasattr(model, "model_json_schema") else msgspec.json.schema(model)
-
-
 def listed(schema, *, owned=True):
     return [kv.FolderSchema(prefix=PREFIX, text=msgspec.json.encode(schema).decode(), owned=owned)]
 

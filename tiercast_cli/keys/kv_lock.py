@@ -33,10 +33,6 @@ GRACE_S: Final = 5.0  # time to exit for a command that has already lost its loc
 CHECK_S: Final = 0.2  # between the checks of the lease; a timer would not count a suspension of the machine
 
 
-class LostError(errors.ConflictError):
-    """The lock was lost, because its lease has expired or its key was deleted."""
-
-
 def check_ttl(ttl_s: float) -> None:
     if ttl_s < LEAST_S:
         raise errors.UsageError(f"--ttl is too short: {ttl_s:g} s (must be at least {LEAST_S:g} s)")

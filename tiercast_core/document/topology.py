@@ -86,11 +86,6 @@ def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
     return names.NodeName(f"{joined[:max_length]}~{tail}@{address}")
 
 
-def agent_name(place: ServerPlacement) -> str:
-    """Return the name of a server agent, in the form `server@address`."""
-    return f"{place.server}@{place.control_address}"
-
-
 def placement_of(document: model.Document, server: names.ServerName) -> ServerPlacement | None:
     """Return a server's site and the address of its server agent, or None if the document does not place the server
     on a site.

@@ -130,7 +130,7 @@ class SiteInventoryCollector:
 
     def _on_holdings(self, answered: requests.Answered) -> None:
         self._pending_requests.discard(answered.id)
-        if answered.code:  # as from a relay of an earlier release
+        if answered.code:
             return
         try:
             self._keep(operations.HOLDINGS.decode_response(answered.data).verified_objects(self._situation.keyring))

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator.releases.migration import admin_endpoints, free_ports
-from coordinator.releases.revisions import known_versions, plan, progress_views
-from coordinator.request import context
+from coordinator.releases.revisions import plan, progress_views
+from coordinator.request import context, installed_versions
 from coordinator.servers.members import prepare
 from coordinator.state import failover, membership
 from tiercast_core import names
@@ -77,7 +77,7 @@ async def observe(
         abandoned=tuple(_live_only_on(stranded & offline, live)),
         skipped=tuple(_live_only_on(stranded, live[1:])),
         facts=facts,
-        older=known_versions.outdated_servers(ctx),
+        older=installed_versions.outdated_servers(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
     )

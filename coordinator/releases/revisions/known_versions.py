@@ -15,8 +15,6 @@ from tiercast_core.document.reading import section_index
 from tiercast_core.document.rules import versions
 from tiercast_core.propagation.protocol import messages
 
-outdated_servers = installed_versions.outdated_servers
-
 
 def require_feature_support(
     ctx: context.RequestContext,
@@ -27,7 +25,7 @@ def require_feature_support(
     """Raise `RefusedError` if a connected server is too old for `servers` to use a feature. `otherwise` tells the
     user how to do without the feature.
     """
-    known = outdated_servers(ctx)
+    known = installed_versions.outdated_servers(ctx)
     too_old = versions.outdated_servers(feature, servers, ctx.state.expanded, known)
     if blocking := [server for server in too_old if known[server].connected]:
         raise errors.RefusedError(
@@ -48,7 +46,7 @@ async def source_warnings(
     ctx: context.RequestContext, texts: Sequence[records.Text]
 ) -> tuple[transition.RuleWarning, ...]:
     """Return a warning if a coordinator that may become the leader cannot compile a document's files."""
-    known = outdated_servers(ctx)
+    known = installed_versions.outdated_servers(ctx)
     protocols = {
         server: protocol
         for server, protocol, node in versions.outdated_components(ctx.root.state.expanded, known)

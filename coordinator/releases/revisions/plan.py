@@ -19,8 +19,8 @@ import anyio.to_thread
 import msgspec
 
 from coordinator.accounts import domains
-from coordinator.releases.revisions import document_source, earlier_roles, known_versions
-from coordinator.request import context, oldest_revisions, rollout_history
+from coordinator.releases.revisions import document_source, earlier_roles
+from coordinator.request import context, installed_versions, oldest_revisions, rollout_history
 from coordinator.servers.members import prepare
 from coordinator.state import failover, keys, state
 from coordinator.state import membership as state_membership
@@ -287,7 +287,7 @@ async def plan(
         displaced=_coordinators_without_address(ctx) if is_repair else frozenset(),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.RequestOrigin(),
-        older=known_versions.outdated_servers(ctx),
+        older=installed_versions.outdated_servers(ctx),
         stepping=ctx.root.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)

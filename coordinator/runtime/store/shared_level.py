@@ -13,8 +13,8 @@ from typing import Final
 
 import anyio
 
-from coordinator.releases.revisions import known_versions, plan
-from coordinator.request import context
+from coordinator.releases.revisions import plan
+from coordinator.request import context, installed_versions
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.common import redaction
@@ -31,7 +31,7 @@ async def servers_blocking_upgrade(ctx: context.RequestContext) -> tuple[names.S
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
-    offline = plan.offline_servers(ctx, ctx.state.document) | known_versions.outdated_servers(ctx).keys()
+    offline = plan.offline_servers(ctx, ctx.state.document) | installed_versions.outdated_servers(ctx).keys()
     return tuple(sorted((await plan.store_members(ctx) - {ctx.deps.server}) & offline))
 
 

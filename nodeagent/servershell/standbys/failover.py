@@ -39,9 +39,7 @@ STEADY_S = 1.5 * EVERY_S
 """While all servers of a set have reported within this time and all is well, this server omits redundant work."""
 KEEP_OPEN_S = streams.VOTES.silent_s / 3
 FOLLOW_RETRY_S = 20.0
-"""The delay between attempts to poll a server that has never responded. Such a server may run an older release
-that does not support failover votes.
-"""
+"""The delay between attempts to poll a server that has never responded."""
 LEAVE_S = 14.0
 """How long a stopping server waits for its active instances to hand over, and for its vote to be withdrawn. This is
 a little longer than the checks of a switchover may take.

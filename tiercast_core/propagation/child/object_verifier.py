@@ -303,7 +303,7 @@ class Verifier:
         is_moved = may_move and current is not None and new.serial < current.content.serial
         if current is not None and not is_moved and not new.follows(current.content):
             if not self.led and objects.is_unrecovered(current.content.serial, new.recovered):
-                return ()  # a parent of an earlier release does not withhold such a target
+                return ()
             complaint = next_target.check_target_is_newer(signed, current)
             if complaint is not None:
                 phrase, detail = complaint

@@ -5,10 +5,7 @@ Each heartbeat to such a relay announces the time until the next heartbeat, and 
 its own heartbeats. After any change to the signed objects, the default interval applies for `ACTIVE_S`. A rollout
 therefore notices an offline site as quickly as it would with the default interval.
 
-Invariants:
-
-- A relay of an earlier release never gets a longer interval.
-- A silent relay is disconnected after at most the announced interval plus `limits.SILENT_S`.
+Invariant: a silent relay is disconnected after at most the announced interval plus `limits.SILENT_S`.
 """
 
 from collections.abc import Iterable, Mapping

@@ -57,9 +57,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the server gives back the permit that it has received for the request `number`."""
 
     def as_return(self) -> "Request":
-        """Return the message that gives this request's permit back. The message names no document, so an older relay
-        rejects it instead of granting another permit.
-        """
+        """Return the message that gives this request's permit back."""
         return msgspec.structs.replace(self, digest=names.Digest(""), is_return=True)
 
     def verdict(

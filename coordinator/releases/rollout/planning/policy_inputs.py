@@ -31,7 +31,6 @@ async def situation_for_change(
         awaited_window=windows.awaited_window(ctx) if change.rotations else "",
         site_windows=site_windows(ctx, document, plan.difference, change.applications),
         affects_service=any(map(ctx.state.expanded.by_server.get, plan.difference.affected_servers)),
-        needs_migration=bool(plan.refusals),
         restores_untried=bool(restored) and await contains_untried_release(ctx, restored),
     )
 

@@ -68,7 +68,6 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the change takes effect while the rollout in progress continues."""
     joins_migration: bool = False
     """Whether the change is merged into the migration in progress."""
-    needs_migration: bool = False
     is_irreversible: bool = False
     """Whether the change is a migration with a step that cannot be reverted."""
     affects_service: bool = True

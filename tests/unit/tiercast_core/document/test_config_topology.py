@@ -102,7 +102,6 @@ def test_a_place_names_site_and_control_address() -> None:
     place = topology.placement_of(document, N1)
     assert place is not None
     assert (place.site, place.control_address) == ("north", "10.2.0.2")
-    assert topology.agent_name(place) == "n1@10.2.0.2"
     assert topology.placement_of(document, names.ServerName("x9")) is None
     assert topology.servers_of(document, NORTH) == ("n1",)
     assert topology.servers_of(document, names.SiteName("nowhere")) == ()
