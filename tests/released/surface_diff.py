@@ -14,6 +14,8 @@ CONSTRUCTED = {
 }  # fmt: skip
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
 ON_PURPOSE = {
+    "document IcParams.etcd_scopes: the default is True (was False)",
+    "tiercast kv drop-history: requires 1 arguments (was 0)",
     "tiercast compat: the command is removed",
     "tiercast store rejoin: takes 0 arguments (was 1)",
     "POST /api/admin/v1/cfg/compatibility is removed",

@@ -1,5 +1,7 @@
 """Every rejection by a parent or a site relay is reported upstream, so that `status` shows it."""
 
+import re
+
 import msgspec
 
 from tests.security import cluster
@@ -55,8 +57,7 @@ def test_a_relays_own_rejection_is_reported_for_each_of_its_servers() -> None:
     cluster.hear(ic, parent, messages.Offer((record.raw, target.raw), None), 2.5)
     reported = rows(ic.handle(events.Tick(), 3.5))[SID("n2")]
     assert reported.linked
-    assert "its site relay rejected" in reported.remark
-    assert "too_large" in reported.remark
+    assert re.search("its site relay rejected.*too_large", reported.remark)
 
 
 def test_a_servers_row_keeps_its_reason_only_while_it_has_no_link() -> None:

@@ -118,7 +118,7 @@ def test_a_port_of_a_hop_gives_up_an_old_ca_with_all_that_it_has_opened() -> Non
                 await dial.dial(ADDRESS, server.port, who, reported)
             await conditions.eventually(lambda: server.connections == 2 and not server.unauthenticated_count)
             own.trust(rotation.roots[1:])
-            await conditions.eventually(lambda: ends[0].reasons)
+            await conditions.eventually(lambda: ends[0].reasons and machine.gone())
             assert machine.gone() == ["the peer's certificate was issued by a retired CA"]
             late = LinkRecorder()
             with contextlib.suppress(errors.TiercastError):  # in TLS 1.3 the child is done first

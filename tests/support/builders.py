@@ -28,6 +28,8 @@ class ProcessParams(role.Params, frozen=True):
     identity: str | None = None
     artifacts: Mapping[str, str] = {}
     stop: Mapping[str, str] = {}
+    user: str | None = None
+    applied: tuple[str, ...] = ()
 
 
 class GreeterParams(role.Params, frozen=True):

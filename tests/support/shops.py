@@ -3,6 +3,8 @@
 import json
 from typing import Any
 
+import msgspec
+
 from coordinator.mic import service
 from tests.support import builders, mic_world
 from tiercast.api import base, stages
@@ -91,7 +93,7 @@ class Shops:
         newest = max(self.running().values())
         return {name for name, revision in self.running().items() if revision == newest > 2}
 
-    def obey(self, *failing: str) -> None:
+    def obey(self, *failing: str, names_roles: bool = False) -> None:
         """Every server runs what the target says."""
         for name, server in self.ids.items():
             site = names.SiteName("central" if name == "c1" else "north")
@@ -102,6 +104,9 @@ class Shops:
                 effective.version(self.target, pointer), pointer.digest, messages.Level.READY, outcome,
                 names.Epoch(9, self.seq), "exited" if name in failing else "", max_protocol=messages.PROTOCOL,
             )  # fmt: skip
+            if names_roles and name in failing:
+                failed = messages.RoleAck(names.RoleName(f"web{SERVERS.index(name) + 1}"), ack.level, outcome)
+                ack = msgspec.structs.replace(ack, roles=(failed,))
             self.tree.say(server, ack)
 
     def later(self, seconds: float) -> None:

@@ -137,7 +137,7 @@ class StartCheck:
                 return False
             (self._root / _COMMANDS_FILE).unlink(missing_ok=True)
             if _recorded_mode(self._root) != _OFF:
-                atomic_file.replace(self._root, MODE_FILE, _OFF.encode(), durable=True, mode=0o644)
+                atomic_file.replace(self._root, MODE_FILE, _OFF.encode(), durable=True, mode=0o600)
         except OSError as problem:
             _LOG.error("could not end the compatibility mode", reason=redaction.reason(problem))
         return True

@@ -34,7 +34,7 @@ def _is_documented(records, run, writer, lost):
     if writer.role != run.role and not all(document.roles_like(one, "db", run.site) for one in later):
         return records.excuse("P1: remove all instances of a database")
     if writer.server != run.server and _was_undeclared(records, writer):
-        return records.excuse("P1: unless the program is `stateful`")
+        return records.excuse("P1: Without `stateful` or `data_directory`")
     if records.disturbed(lost[0], site=run.site, only={"image"}):
         return records.excuse("P1: an old image that still looks current")
     was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)

@@ -100,7 +100,10 @@ async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -
         assert view["reason"].startswith(f"{first} (north): failed")
         response = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
         assert ("stages", "stopped") in [(one["kind"], one.get("now")) for one in response]
-        code, answer = await world.apply(at, shops.document(82))
+        shop.obey(first, names_roles=True)
+        other, change = "web1" if first == "n4" else "web4", {"environment": {"A": "b"}}
+        no_fix = builders.modify(lambda plain: plain["roles"][other].update(params=change), shops.document(81))
+        code, answer = await world.apply(at, no_fix)
         assert code == "conflict"
         assert "staged rollout of revision 3" in answer["detail"]
         assert "tiercast rollout abort" in answer["hint"]

@@ -215,7 +215,7 @@ async def test_bad_input_is_rejected():
 async def test_old_versions_are_deleted():
     async with secret_world.running(b"one") as system:
         for number in range(2, limits.SECRET_VERSIONS + 3):
-            await system.put(b"value %d" % number)
+            await system.put(b"value %d" % number, keep=0)  # a replica that waits for its turn keeps its version
         assert await system.get(version=2) == "not_found"
         assert await system.get(version=3) == b"value 3"
         assert len((await system.world.store.scan(records.VALUES)).items) == limits.SECRET_VERSIONS
