@@ -18,6 +18,7 @@ from tiercast_core import names
 from tiercast_core.propagation import convergence
 
 ACTIVE = "active"
+UNPROVEN_SERVERS = 1000  # keeps a history entry small; with more, a rollout ends only when it has converged
 _OPEN = frozenset({convergence.RolloutState.RUNNING, convergence.RolloutState.REACHED})
 _ENDED = frozenset({convergence.RolloutState.REACHED, convergence.RolloutState.FAILED})
 _REVISION = re.compile(r"r?([1-9][0-9]{0,17})", re.ASCII)
@@ -117,6 +118,53 @@ def is_finish_unrecorded(ctx: context.RequestContext) -> bool:
     return with_current_state(ctx, entry).state != convergence.RolloutState.RUNNING
 
 
+def with_end_noted(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
+    """Return the `with_current_state` of the active rollout. If no reachable server has anything left to start, note
+    which servers have yet to prove that they can run the revision.
+    """
+    current, view = with_current_state(ctx, rollout), ctx.convergence
+    if current.state not in _ENDED or not ctx.settled:
+        return current
+    behind = [server for server in view.targets if view.facts[server].sync is not convergence.Sync.CONVERGED]
+    if any(view.facts[server].links and view.is_waiting_for_window(server) for server in behind):
+        return current
+    unproven = tuple(server for server in behind if not has_proven(ctx, current, server))
+    return current if len(unproven) > UNPROVEN_SERVERS else msgspec.structs.replace(current, unproven=unproven)
+
+
+def _is_monitored(ctx: context.RequestContext) -> bool:
+    record = ctx.state.latest_rollout.in_progress
+    return record is not None and record.activated
+
+
+def has_proven(ctx: context.RequestContext, rollout: state_records.Rollout, server: names.ServerId) -> bool:
+    """Return whether the active rollout has ended and a server has been ready with its revision. A later failure of
+    that server is a problem of the system, and not the result of the rollout.
+    """
+    if _is_monitored(ctx):
+        return False
+    if rollout.converged_ms is not None or ctx.convergence.converged_at is not None:
+        return True
+    return rollout.unproven is not None and server not in rollout.unproven
+
+
+def active_outcome(ctx: context.RequestContext, rollout: state_records.Rollout) -> str:
+    """Return the state of the active rollout, without what has happened to its servers since it succeeded."""
+    current, facts = with_current_state(ctx, rollout), ctx.convergence.facts
+    if _is_monitored(ctx) or (current.converged_ms is None and current.unproven is None):
+        return str(current.state)
+    if current.converged_ms is not None:
+        return str(convergence.RolloutState.CONVERGED)
+    unproven = (facts[server] for server in current.unproven or () if server in ctx.convergence.targets)
+    is_open = any(
+        one.sync is convergence.Sync.LOST or (one.reachable and one.sync is not convergence.Sync.CONVERGED)
+        for one in unproven
+    )
+    return str(
+        current.state if is_open or len(current.unproven or ()) >= current.asked else convergence.RolloutState.REACHED
+    )
+
+
 # --- rollback ---------------------------------------------------------------------------------------------------------
 
 REVERTED = str(convergence.Sync.REVERTED)
@@ -133,7 +181,8 @@ def with_final_outcome(
     """Return the history entry of the active rollout with its final outcome filled in. Call this when a new
     revision replaces the active one. `is_scheduled` means that servers still wait for their time to start it.
     """
-    final = msgspec.structs.replace(with_current_state(ctx, rollout), was_scheduled=is_scheduled)
+    unproven = () if active_outcome(ctx, rollout) in _GOOD else None
+    final = msgspec.structs.replace(with_current_state(ctx, rollout), was_scheduled=is_scheduled, unproven=unproven)
     view = ctx.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
@@ -155,16 +204,17 @@ def with_final_outcome(
 def outcome(ctx: context.RequestContext, revision: int) -> str:
     """Return the current state or the final outcome of a revision's rollout, or an empty string if that is
     unknown.
-
-    A revision that was failing when it was superseded stays `failed`, even if it had converged before.
     """
     rollout = _of_revision(ctx, revision)
     if rollout is None:
         return ""
     if is_active(own := tracks.context_for_history_entry(ctx, rollout), rollout):
-        return str(with_current_state(own, rollout).state)
-    if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
+        return active_outcome(own, rollout)
+    has_failed_later = rollout.overtaken == _FAILED and rollout.unproven == ()
+    if rollout.converged_ms is not None and (has_failed_later or rollout.overtaken not in _BAD):
         return str(convergence.RolloutState.CONVERGED)
+    if has_failed_later:
+        return str(convergence.RolloutState.REACHED)
     is_interrupted = rollout.overtaken == convergence.RolloutState.RUNNING
     return str(rollout.state if is_interrupted else recorded_outcome(rollout))
 
@@ -278,7 +328,8 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
     - Revisions with a different document that did not fail and were not reverted or aborted.
     - Revisions that were neither reverted nor aborted, preferably with a different document.
 
-    Intermediate steps of a migration, and revisions that were never active, are never chosen.
+    A revision counts as failed here even if a role only began to fail after its rollout. Intermediate steps of a
+    migration, and revisions that were never active, are never chosen.
     """
     active, records = ctx.state.last_change.revision, ctx.state.records
     steps = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_step}
@@ -291,6 +342,7 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
         earlier &= {entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)}
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
+    outcomes |= {one: _FAILED for one in older if (entry := _of_revision(ctx, one)) and entry.overtaken == _FAILED}
     if not ctx.applications:
         outcomes |= dict.fromkeys(outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED)
     other = [number for number in older if records[number].digest != ctx.state.content.digest]

@@ -71,6 +71,10 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """Whether a team's token has started the revision's release."""
     reason: str = ""
     """Why the revision's release was aborted or reverted."""
+    unproven: tuple[names.ServerId, ...] | None = None
+    """Once the rollout has ended, the servers that have been offline or failing ever since. Only they can still change
+    its outcome. In a superseded entry, the field is empty if the rollout had succeeded, and otherwise None.
+    """
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -55,6 +55,8 @@ def take_snapshot(
     rollout_entry = current.rollouts.get(current.rollout)
     record = current.records.get(current.version.revision)
     now = None if rollout_entry is None else rollout_history.with_current_state(ctx, rollout_entry)
+    if now is not None and now.state == convergence.RolloutState.FAILED:
+        now = msgspec.structs.replace(now, state=rollout_history.active_outcome(ctx, now))
     facts, good, targets = observed.facts, observed.is_converged_without_warning, observed.targets
     if unwell is not None:
         converged = convergence.Sync.CONVERGED

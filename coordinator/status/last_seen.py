@@ -241,7 +241,7 @@ class Watcher:
         operations += happened
         new_state = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
         rollout = new_state.rollouts.get(new_state.rollout)
-        current = None if rollout is None else rollout_history.with_current_state(ctx, rollout)
+        current = None if rollout is None else rollout_history.with_end_noted(ctx, rollout)
         if current is not None and rollout is not None and _rollout_needs_saving(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
             new_state = msgspec.structs.replace(new_state, rollouts={**new_state.rollouts, current.id: current})
@@ -254,6 +254,10 @@ def _with_trace(event: records.Event, trace: str) -> records.Event:
 
 def _rollout_needs_saving(stored: records.Rollout, current: records.Rollout) -> bool:
     """Return whether the rollout must be stored again. A change of the rollout's state requires that, but the
-    progress of a single server does not.
+    progress of a single server does not, until the rollout has ended.
     """
-    return (stored.state, stored.converged_ms) != (current.state, current.converged_ms)
+    return (stored.state, stored.converged_ms, stored.unproven) != (
+        current.state,
+        current.converged_ms,
+        current.unproven,
+    )

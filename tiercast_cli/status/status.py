@@ -8,7 +8,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import applications, base
-from tiercast.common import durations, settings
+from tiercast.common import durations, settings, wording
 from tiercast.connection import api_client, contexts, waiting
 from tiercast_cli.console import completion, exits, options, polling, rollout_wait, session, token_rights
 from tiercast_cli.console.output import (
@@ -172,6 +172,11 @@ def print_rollout(
     else:
         answer = client.call(api_client.Ask(path=f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}"))
         view, body = answer.as_(base.RolloutView), answer.body
+        code = _rollout_exit_code(view)
+    if view is not None and rollouts.has_failed_later(view):
+        failing = wording.listing((one.server for one in view.blocking), total=view.reachable - view.ready)
+        console.message(f"warning: {failing} failed after the rollout had finished; see `tiercast status`")
+        view = msgspec.structs.replace(view, state=view.outcome)
         code = _rollout_exit_code(view)
     structured = printing.format_structured(form, body)
     if structured is not None:

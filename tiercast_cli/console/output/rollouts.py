@@ -53,6 +53,11 @@ def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
     return line + _format_interrupted(view) + _offline_servers_suffix(view, wording.NAMES_LISTED)
 
 
+def has_failed_later(view: base.RolloutView) -> bool:
+    """Return whether the rollout has succeeded, and all failures have begun since."""
+    return view.state == "failed" and view.outcome in {"converged", "reached"}
+
+
 def waits_for_windows(view: base.RolloutView) -> bool:
     """Return whether the reachable servers are waiting only for their maintenance windows to open."""
     if view.change is not None:
@@ -73,6 +78,8 @@ def next_steps_hint(view: base.RolloutView, undo: str = "tiercast rollback", opt
     if view.state != "failed" or not view.blocking:
         return ""
     cause = f"see the cause with `tiercast describe {view.blocking[0].server}`"
+    if has_failed_later(view):
+        return cause
     if not undo:
         return f"{cause}, and follow the automatic revert with `tiercast rollout{option}`"
     return f"{cause}, or undo the change with `{undo}`"

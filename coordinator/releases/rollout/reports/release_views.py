@@ -3,12 +3,12 @@ it or have failed.
 """
 
 import collections
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from coordinator.releases.rollout.planning import faults
 from coordinator.releases.rollout.rules import decide
 from coordinator.releases.rollout.tracks import scopes
-from coordinator.request import context, health, tracks
+from coordinator.request import context, health, rollout_history, tracks
 from coordinator.restarts import pending, restart_status
 from coordinator.state import records
 from coordinator.state.rollout_record import Record
@@ -20,6 +20,8 @@ from tiercast_core.propagation.protocol import messages, restarts
 PROGRAMS = 10  # that a release lists by name
 
 _Sync, _Health = convergence.Sync, decide.Health
+_Proof = Callable[[names.ServerId], bool]
+"""Tells whether a server has finished with a release, so that its later failures do not count against that release."""
 _FAILED = frozenset({_Health.FAILED, _Health.STILL_FAILING})
 _STARTING = "starting"
 """A server whose result is still open, so that even a failure elsewhere is not the final outcome."""
@@ -61,7 +63,8 @@ async def limit_to_application(
 
 
 async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Release:
-    attribution = await faults.attributor_for_rollout(ctx, record)
+    attribution, targets = await faults.attributor_for_rollout(ctx, record), ctx.convergence.targets
+    owing = frozenset(() if record.is_halted else record.owing)
     return stages.Release(
         id=record.id,
         revision=record.first_version.revision,
@@ -69,7 +72,7 @@ async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Rele
         message=record.message,
         programs=_programs(attribution.scope),
         state=record.state,
-        sites=_sites(ctx, attribution),
+        sites=_sites(ctx, attribution, lambda server: bool(owing) and targets[server].name not in owing),
         reason=record.reason if record.is_halted else "",
         auto_revert=record.policy.auto_revert,
         applications=record.applications,
@@ -81,7 +84,7 @@ def _programs(scope: scopes.Scope | None) -> tuple[str, ...]:
 
 
 def _sites(
-    ctx: context.RequestContext, attribution: faults.FailureAttributor, *, is_active: bool = False
+    ctx: context.RequestContext, attribution: faults.FailureAttributor, has_proven: _Proof, *, is_active: bool = False
 ) -> stages.Sites:
     view, scope, now = ctx.convergence, attribution.scope, ctx.clock.monotonic()
     found: dict[str, set[str]] = collections.defaultdict(set)
@@ -102,7 +105,7 @@ def _sites(
             found["waiting"].add(entry.site)
             if not view.facts[server].links:
                 found["offline"].add(entry.site)
-        elif attribution.verdict(server, now).health in _FAILED:
+        elif attribution.verdict(server, now).health in _FAILED and not has_proven(server):
             found["failed"].add(entry.site)
         else:
             found["running"].add(entry.site)
@@ -114,8 +117,14 @@ def _sites(
     return stages.Sites(**{name: tuple(sorted(sites)) for name, sites in found.items()})
 
 
-async def describe_active_change(ctx: context.RequestContext, entry: records.Rollout) -> stages.Release:
+async def describe_active_change(
+    ctx: context.RequestContext, entry: records.Rollout, *, with_later_failures: bool = True
+) -> stages.Release:
     """Describe the change that the active revision makes, whatever the state of the programs that it leaves alone."""
+
+    def has_proven(server: names.ServerId) -> bool:
+        return not with_later_failures and rollout_history.has_proven(ctx, entry, server)
+
     scope = await scopes.of_revision(ctx, entry.version.revision)
     record = ctx.state.records[entry.version.revision]
     own = next((one for one in ctx.state.latest_rollout.unfinished if one.own_revision == record.revision), None)
@@ -130,7 +139,7 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
         server: await _has_failed_by_changes(ctx, server, revisions, entry)
         for server, revisions in _early_starting_servers(ctx).items()
     }
-    states = {stages.DONE, *_server_progress_states(ctx, attribution, entry, hurried)}
+    states = {stages.DONE, *_server_progress_states(ctx, attribution, entry, hurried, has_proven)}
     is_open = _STARTING in states or not ctx.settled
     return stages.Release(
         id=entry.id if own is None else own.id,
@@ -139,7 +148,7 @@ async def describe_active_change(ctx: context.RequestContext, entry: records.Rol
         message=record.message,
         programs=_programs(scope),
         state=stages.RUNNING if is_open else min(states, key=_WORST_FIRST.index),
-        sites=_sites(ctx, attribution, is_active=True),
+        sites=_sites(ctx, attribution, has_proven, is_active=True),
         applications=entry.applications,
     )
 
@@ -149,6 +158,7 @@ def _server_progress_states(
     attribution: faults.FailureAttributor,
     entry: records.Rollout,
     hurried: Mapping[names.ServerId, bool],
+    has_proven: _Proof,
 ) -> Iterator[str]:
     """Yield the progress of each reachable server that the change has to wait for. `hurried` holds the servers that
     start earlier changes with it, and whether those changes have failed there.
@@ -158,6 +168,7 @@ def _server_progress_states(
         facts, is_affected = view.facts[server], scope is None or place.name in scope.servers
         if (
             not facts.reachable
+            or has_proven(server)
             or view.keeps_newer_revision(server)
             or (view.expected.is_reached_by_staged_rollout(server) and not is_affected)
         ):

@@ -136,7 +136,7 @@ async def _outcome_of_own_change(ctx: context.RequestContext, record: Record) ->
     entry, outcome = ctx.state.rollouts.get(ctx.state.rollout), _completed_outcome(ctx, record)
     if entry is None or outcome != convergence.RolloutState.FAILED:
         return outcome
-    change = await release_views.describe_active_change(ctx, entry)
+    change = await release_views.describe_active_change(ctx, entry, with_later_failures=False)
     if change.state == stages.FAILED or change.sites.failed:
         return outcome
     return "" if change.state == stages.DONE else convergence.RolloutState.RUNNING
