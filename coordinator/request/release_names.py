@@ -1,7 +1,7 @@
-"""Gives a release one name in all messages: the number of the revision with which it began.
+"""Connects the revisions of one release.
 
-A staged release gets a new revision whenever another change passes it. Those revisions keep their own numbers in the
-API's fields and on the servers.
+A staged release gets a new document, and so a new revision, whenever another change passes it. Every message names a
+document by its own revision, and may add the one with which the release began.
 """
 
 from collections.abc import Iterable, Mapping
@@ -48,11 +48,6 @@ def first_revision(ctx: context.RequestContext, revision: int) -> int:
     return 0 if first == revision else first
 
 
-def name_of(ctx: context.RequestContext, revision: int) -> int:
-    """Return the number under which messages name the release in a revision."""
-    return first_revision(ctx, revision) or revision
-
-
 def of_versions(ctx: context.RequestContext, versions: Mapping[str, names.Version]) -> dict[str, str]:
     """Name the renumbered releases among the `versions` of some applications. An empty key stands for those
     of `ctx`.
@@ -66,8 +61,8 @@ def of_versions(ctx: context.RequestContext, versions: Mapping[str, names.Versio
 
 
 def message_of(ctx: context.RequestContext, revision: int) -> str:
-    """Return the message of the release that `name_of` names. The revision's own one may describe several releases."""
-    record = ctx.state.records.get(name_of(ctx, revision)) or ctx.state.records.get(revision)
+    """Return the message of the release in a revision. The revision's own one may describe several releases."""
+    record = ctx.state.records.get(first_revision(ctx, revision)) or ctx.state.records.get(revision)
     return "" if record is None else record.message
 
 
@@ -76,7 +71,7 @@ def name_of_awaited(ctx: context.RequestContext, revision: int, changes: Iterabl
     owes, even if later revisions have changed other servers.
     """
     newest = max((change for change in changes if change <= revision), default=revision)
-    return name_of(ctx, revision if newest in _index(ctx).never_active else newest)
+    return revision if newest in _index(ctx).never_active else newest
 
 
 def activated_as(ctx: context.RequestContext, revision: int) -> int:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
+from tiercast.common import wording
 from tiercast_core import names
 
 
@@ -270,6 +271,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def own_revision(self) -> int:
         """The revision that differs from the one before it only by the rollout's change."""
         return self.activated_as or self.version.revision
+
+    @property
+    def name(self) -> str:
+        """The release's revision for a message. `--revision` takes `first_version`, which no other release shares."""
+        return wording.revision(self.own_revision, self.first_revision)
 
     def has_other_applications(self, applications: Collection[str]) -> bool:
         """Return whether the release names an application that is not among `applications`. No names stand for all."""

@@ -313,8 +313,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     """The progress of each site. The field is set only on request, and only for the rollout of the active revision.
     """
     outcome: str = ""
-    """If a newer revision has superseded this rollout, the rollout's result or its state at that moment. The values
-    are those of `RevisionView.outcome`.
+    """The rollout's result, as in `RevisionView.outcome`. Unlike `state`, it stays `converged` or `reached` if a
+    program fails later, or if a newer revision supersedes the rollout.
     """
     reached_after_ms: float | None = None
     """If some servers were offline during the rollout, the milliseconds until all reachable servers ran the

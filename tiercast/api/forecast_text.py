@@ -194,7 +194,7 @@ def _format_cause(group: forecast.Restarts, prediction: forecast.Forecast) -> st
 def _revisions(numbers: Sequence[int], prediction: forecast.Forecast) -> str:
     known = prediction.messages
     named = (
-        f"{prediction.first_revisions.get(number, number)}"
+        wording.revision(number, prediction.first_revisions.get(number, 0)).removeprefix("revision ")
         + (f" ({wording.shorten(known[number], 60)})" if number in known else "")
         for number in reversed(numbers)
     )

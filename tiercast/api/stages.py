@@ -231,6 +231,8 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     auto_revert: bool = False
     applications: tuple[str, ...] = ()
     """The applications that take part in the release, or nothing for the whole system."""
+    current_revision: int = 0
+    """The revision that the release's servers start. Staged releases of several applications share one."""
 
 
 class StagesView(msgspec.Struct, frozen=True):
@@ -284,6 +286,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """All unfinished releases, oldest first. A release is unfinished until its last server has started it."""
     applications: tuple[str, ...] = ()
     """The applications that take part in the rollout, or nothing for the whole system."""
+    current_revision: int = 0
+    """As `Release.current_revision`. `version` is later if another change has passed the rollout's active revision."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -16,6 +16,13 @@ def count(number: int, singular: str, plural: str = "") -> str:
     return f"{number:,} {singular if number == 1 else plural or f'{singular}s'}"
 
 
+def revision(current: int, first: int = 0) -> str:
+    """Name the revision of a release, as in `revision 15`. If other changes have passed the release, the text also
+    has the number that `apply` printed, as in `revision 15 (began as 13)`.
+    """
+    return f"revision {current}" + (f" (began as {first})" if first not in {0, current} else "")
+
+
 def and_more(omitted: int, singular: str = "") -> str:
     """Return `and 3 more` or `and 3 more lines`, or an empty string if nothing was omitted."""
     if omitted <= 0:

@@ -203,7 +203,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     client = console.client()
     rollout = rollout_options.with_implied_application(client, rollout)
     application = rollout.get("application", "")
-    active, before, name, is_staged = _find_rollback_target(console, client, to, rollout)
+    active, before, is_staged = _find_rollback_target(console, client, to, rollout)
     withdraws = is_staged and to is None
     plan_command = (
         plan.full_plan_command((str(before),), application)
@@ -222,7 +222,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         "to": before,
         "if_revision": choice.if_revision or active.version.revision,
         "if_generation": 0 if choice.if_revision else active.version.generation,
-        "message": choice.message or f"rollback {application and f'of {application} '}to revision {name}",
+        "message": choice.message or f"rollback {application and f'of {application} '}to revision {before}",
         "dry_run": choice.dry_run,
         "allow_removals": choice.removal_limit,
     }
@@ -236,10 +236,9 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
 
 def _find_rollback_target(
     console: session.Session, client: api_client.Client, to: int | None, rollout: dict[str, Any]
-) -> tuple[base.RevisionView, int, int, bool]:
-    """Return the active revision, the number of the revision to roll back to, the number of its release, and whether
-    the release to undo is staged. The rollback request names its target by the revision, so that repeating
-    the request does not roll back twice.
+) -> tuple[base.RevisionView, int, bool]:
+    """Return the active revision, the number of the revision to roll back to, and whether the release to undo is
+    staged. The rollback request names its target, so that repeating the request does not roll back twice.
     """
     application = rollout.get("application", "")
     path = f"{api_client.CFG}/revisions?limit=50"
@@ -265,8 +264,7 @@ def _find_rollback_target(
     earlier = (one for one in answer.revisions if one.version <= active.version)
     target = _describe_target(answer.revisions, next(earlier, active), before, chosen=to is None)
     console.message(f"rolling back {application and f'{application} '}to {target}")
-    restored = (one for one in answer.revisions if one.version.revision == before)
-    return active, before, next(map(releases.number_of, restored), before), bool(kept)
+    return active, before, bool(kept)
 
 
 def _describe_target(
@@ -274,12 +272,12 @@ def _describe_target(
 ) -> str:
     """Describe the revision to roll back to, the result of its rollout, and the revisions that are skipped."""
     outcomes = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
-    numbers = {one.version.revision: releases.number_of(one) for one in releases.one_per_release(revisions)}
-    line = f"revision {numbers.get(before, before)} ({outcomes.get(before, 'unknown')})"
+    numbers = {one.version.revision for one in releases.one_per_release(revisions)}
+    line = f"revision {before} ({outcomes.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
     same = {revision.version.revision: "the same document" for revision in good if revision.digest == active.digest}
     skipped = [
-        f"{numbers[n]} ({reason})"
+        f"{n} ({reason})"
         for n, reason in (outcomes | same).items()
         if n in numbers and before < n < active.version.revision
     ]

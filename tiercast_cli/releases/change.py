@@ -35,7 +35,7 @@ def _has_explicit_timeout() -> bool:
 def _release_name(applied: base.Applied) -> str:
     """Name the release that a change has started or joined."""
     renumbered = {} if applied.forecast is None else applied.forecast.first_revisions
-    return f"revision {renumbered.get(applied.version.revision, applied.version.revision)}"
+    return wording.revision(applied.version.revision, renumbered.get(applied.version.revision, 0))
 
 
 def _is_reverted_automatically(applied: base.Applied) -> bool:

@@ -38,7 +38,7 @@ def _print_revision(console: session.Session, client: api_client.Client, view: b
         part for part in (releases.format_outcome(view), printing.format_time(view.issued), f"by {view.author}") if part
     )
     message = f": {view.message}" if view.message else ""
-    console.say_coloured([f"revision {releases.number_of(view)}  {state}, {session.clean(details + message)}"])
+    console.say_coloured([f"revision {revision}  {state}, {session.clean(details + message)}"])
     if not view.parent:
         console.say("the previous revision is no longer kept" if revision > 1 else "the first revision")
         return

@@ -6,12 +6,10 @@ import click
 
 from tiercast import errors
 from tiercast.api import base, views
-from tiercast.common import wording
 from tiercast.connection import api_client, waiting
 from tiercast_cli.console import completion, exits, options, revision_number, session
 from tiercast_cli.console.output import printing, releases
 from tiercast_cli.releases import history_diff
-from tiercast_core import names
 from tiercast_core.formats import notation
 
 
@@ -86,21 +84,14 @@ def _fetch_history(client: api_client.Client, path: str, *, with_reasons: bool) 
 
 def _print_history(console: session.Session, view: base.HistoryView, form: str, application: str) -> None:
     named = any(one.applications for one in view.revisions)
-    by_release = sorted(releases.one_per_release(view.revisions), key=releases.number_of, reverse=True)
-    listed = view.revisions if form == "wide" else by_release
-    rows = [_revision_row(item, wide=form == "wide", named=named) for item in listed]
+    rows = [_revision_row(item, wide=form == "wide", named=named) for item in view.revisions]
     more = (*(("APPLICATION",) if named else ()), *(("DIGEST", "SIZE") if form == "wide" else ()))
     changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
     head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
     console.say_coloured(printing.colour_column(console, printing.table(head, rows), 1))
-    for one in listed:
+    for one in view.revisions:
         if one.reason:
-            console.say(session.clean(f"r{releases.number_of(one)} {releases.format_outcome(one)}: {one.reason}"))
-    if form != "wide" and (renumbered := [f"r{one.first_revision}" for one in listed if one.first_revision]):
-        console.message(
-            f"other changes have passed {wording.listing(renumbered)}; "
-            "`-o wide` lists the revision to use with `show`, `diff` and `rollback --to`"
-        )
+            console.say(session.clean(f"r{one.version.revision} {releases.format_outcome(one)}: {one.reason}"))
     if view.next:
         console.message(f"more: tiercast history{releases.app_option_text((application,))} --before {view.next}")
 
@@ -134,9 +125,8 @@ def _revision_row(one: base.RevisionView, *, wide: bool, named: bool = False) ->
     more += (one.digest, printing.format_size(one.size_bytes)) if wide else ()
     issued = printing.format_time(one.issued)
     changed = (one.changed,) if one.changed else ()
-    version = one.version if wide else names.Version(one.version.generation, releases.number_of(one))
-    outcome = _format_exact_outcome(one) if wide else releases.format_outcome(one)
-    return (str(version), one.state, outcome, issued, one.author, *more, one.message, *changed)
+    state = "superseded" if one.continues_in or one.activated_as else one.state
+    return (str(one.version), state, _format_exact_outcome(one), issued, one.author, *more, one.message, *changed)
 
 
 def _format_exact_outcome(revision: base.RevisionView) -> str:

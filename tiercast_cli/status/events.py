@@ -179,7 +179,7 @@ def line(console: session.Session, event: views.Event) -> str:
     """Format an event as one line."""
     moment = printing.format_time(event.wall)
     clean = session.clean
-    revision = event.first_revision or event.version.revision
+    revision = event.version.revision
     match event.kind:
         case "revision":
             message = f": {event.message}" if event.message else ""

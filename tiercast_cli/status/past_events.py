@@ -43,7 +43,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
 def _line(console: session.Session, one: views.Event) -> str:
     moment, clean = printing.format_time(one.wall), session.clean
     reason = f": {clean(one.reason)}" if one.reason else ""
-    revision = one.first_revision or one.version.revision
+    revision = one.version.revision
     match one.kind:
         case "revision":
             message = f" ({clean(one.message)})" if one.message else ""

@@ -283,9 +283,7 @@ def plain_headline(view: base.StatusView) -> str:
 
 def _format_active_release(view: base.StatusView, *, wide: bool = False) -> str:
     """Name the last release that has become active. In the status of an application, that is the application's own."""
-    if view.rollout is None or (wide and view.rollout.version != view.version):
-        return f"revision {view.version.revision}"
-    return rollouts.format_rollout_name(view.rollout.version.revision, view.rollout.first_revision, wide=wide)
+    return f"revision {(view if wide else view.rollout or view).version.revision}"
 
 
 def _headline(console: session.Session, view: base.StatusView, *, wide: bool = False, with_digest: bool = True) -> str:
@@ -327,13 +325,13 @@ def versions(server: base.ServerView) -> str:
 
 
 def format_revisions(server: base.ServerView, *, wide: bool = False) -> str:
-    """Format the revision of a server, and those of its applications that run a later one. A release keeps the number
-    with which it began, and the `wide` form adds its later number.
+    """Format the revision of a server, and those of its applications that run a later one. The `wide` form adds the
+    revision with which a release began.
     """
     parts, renamed = [], server.release_names or {}
     for name, revision in {"": server.revision, **(server.application_revisions or {})}.items():
-        suffix = f" (now {revision})" if wide and name in renamed else ""
-        parts.append(f"{name} {renamed.get(name, revision)}{suffix}".lstrip())
+        suffix = f" (began as {renamed[name]})" if wide and name in renamed else ""
+        parts.append(f"{name} {revision}{suffix}".lstrip())
     return ", ".join(parts)
 
 

@@ -7,7 +7,7 @@ import { NEXT_ACTION } from "./current_rollout.js";
 import { h, refresh, show } from "./dom.js";
 import { compareNames, table } from "./table.js";
 import { deploys } from "./team.js";
-import { badge, count, listing, look, releaseReach, releaseState, runsNowhere, time, windowTime } from "./words.js";
+import { badge, count, listing, look, releaseNumber, releaseReach, releaseState, runsNowhere, time, windowTime } from "./words.js";
 
 const SITES_SHOWN = 250;
 const WAITS = {
@@ -23,7 +23,7 @@ const pinList = ({ pins }) => listing(Object.entries(pins).map((pin) => pin.join
 
 // What a site really runs, or last reported if it is offline. `common` holds the artifacts to leave out.
 function runningText(site, common = []) {
-  const { artifacts, releaseNumbers: revisions, is_uncertain: isUncertain, has_fallen_back: hasFallenBack, state } = site;
+  const { artifacts, revisions, is_uncertain: isUncertain, has_fallen_back: hasFallenBack, state } = site;
   if (state === "not_installed") return "–";
   const own = artifacts?.filter((name) => !common.includes(name));
   const ofRevisions = hasFallenBack ? revisions.slice(-1).map((one) => `before ${revisionText(one)}`) : revisions.map(revisionText);
@@ -117,7 +117,7 @@ export async function applications(main, { who }) {
     const others = joint.filter((other) => other !== name);
     const mayControl = who.role === "administrator" || ownReleases.includes(id);
     const subject = `release ${revision} of ${name}`;
-    return banner(look(state).tone, `Release ${revision} is ${releaseState(release)}${message && `: ${message}`}`,
+    return banner(look(state).tone, `Release ${releaseNumber(release.current_revision || revision, revision)} is ${releaseState(release)}${message && `: ${message}`}`,
       [`Started by ${author}. It ${releaseReach(release)}.`, reason,
         joint.length !== 1 && `This release is shared with ${listing(others) || "all applications"}, so its controls act on them too.`],
       mayControl && action && button(`${name}-${revision}-${action}`, label, subject, () => steer(action, revision)),
@@ -125,9 +125,7 @@ export async function applications(main, { who }) {
   }
 
   function applicationCard(application) {
-    const { name, releases, versions } = application;
-    const numbers = new Map(versions.map(({ revision, first_revision: first }) => [revision, first]));
-    const sites = application.sites.map((site) => ({ ...site, releaseNumbers: site.revisions.map((one) => numbers.get(one) || one) }));
+    const { name, releases, versions, sites } = application;
     return card([name, badge(overallState(application)), name === "default" && h("small", {}, "The roles outside all other applications"),
       buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && (who.role === "administrator" || deploys(who, name)) && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
     releases.map((release) => releaseBanner(name, release)), versionTable({ name, versions, sites }), waitList(sites), siteTiles(name, sites));

@@ -6,7 +6,7 @@ import { agreed, confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { table } from "./table.js";
-import { badge, count, listing, look, releaseState, runsNowhere, sum, time } from "./words.js";
+import { badge, count, listing, look, releaseNumber, releaseState, runsNowhere, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
 export const NEXT_ACTION = { running: ["pause", "Pause"], paused: ["resume", "Resume"], stopped: ["retry", "Retry"] };
@@ -46,9 +46,9 @@ function migrationDetails({ waits, waits_for: servers, left_out: more, outdated 
     outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))];
 }
 
-function title({ version, first_revision: first, base, migration, applications = [] }, isPrepared) {
+function title({ version, current_revision: current, first_revision: first, base, migration, applications = [] }, isPrepared) {
   if (isPrepared) return `Revision ${version[1]} is prepared`;
-  if (!migration) return `Rollout of revision ${first || version[1]}${applications.length ? ` (${listing(applications)})` : ""}`;
+  if (!migration) return `Rollout of revision ${releaseNumber(current || version[1], first)}${applications.length ? ` (${listing(applications)})` : ""}`;
   return migration.back ? `Rolling back to revision ${base[1]}` : `Migration: ${migration.done} of ${migration.total} steps complete`;
 }
 
@@ -64,7 +64,7 @@ function situation(view) {
 
 function releaseRow(release) {
   const { revision, author, message, programs, reason, applications = [], sites: { running, waiting, failed, offline } } = release;
-  return [[`Revision ${revision}`, applications.length > 0 && h("small", {}, ` ${listing(applications)}`)], [badge(releaseState(release)), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
+  return [[`Revision ${releaseNumber(release.current_revision || revision, revision)}`, applications.length > 0 && h("small", {}, ` ${listing(applications)}`)], [badge(releaseState(release)), reason && h("small", {}, ` ${reason}`)], `${message || listing(programs)} by ${author}`,
     listing(running), [listing(waiting), offline.length > 0 && ` (offline: ${listing(offline)})`], listing(failed)];
 }
 

@@ -3,12 +3,12 @@
 import { empty } from "./components.js";
 import { h } from "./dom.js";
 import { live } from "./live.js";
-import { countedStates, look, outcomeLabel, releaseNumber, serverState, time } from "./words.js";
+import { countedStates, look, outcomeLabel, serverState, time } from "./words.js";
 
 const SHOWN = 12;
 
 function sentence({ kind, author, message, reason, now, ...event }) {
-  const revision = releaseNumber(event);
+  const revision = event.version?.[1];
   const [why, by] = [reason ? `: ${reason}` : "", `${author ? ` by ${author}` : ""}${message ? `: ${message}` : ""}`];
   if (kind === "revision") return `Revision ${revision} was applied${by}`;
   if (kind === "rollout") return `Rollout of revision ${revision}: ${outcomeLabel(now)}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} servers ready` : ""}`;

@@ -3,7 +3,7 @@
 import { banner, field, textInput, withCode } from "./components.js";
 import { h } from "./dom.js";
 import { table } from "./table.js";
-import { count, listing, time, windowTime } from "./words.js";
+import { count, listing, releaseNumber, time, windowTime } from "./words.js";
 
 const PROGRAMS = 4; // more programs are counted, and listed on demand
 const NOTES = 10;
@@ -78,7 +78,7 @@ function how({ keep, servers, takes_turns: takesTurns = true, interrupted = [] }
 }
 
 function why({ cause, waiting_revisions: numbers, window }, { messages, first_revisions: first = {} }) {
-  const waiting = listing(numbers.toReversed().map((number) => `revision ${first[number] ?? number}${messages[number] ? ` (${messages[number]})` : ""}`), numbers.length, 2);
+  const waiting = listing(numbers.toReversed().map((number) => `revision ${releaseNumber(number, first[number])}${messages[number] ? ` (${messages[number]})` : ""}`), numbers.length, 2);
   if (cause === "early") return h("strong", { class: "warn" }, `${waiting}, ahead of the window`);
   if (cause === "handover") return "to follow the active instance of a standby group";
   if (cause === "rescheduled") return `${waiting}, moved to the window ${window}`;

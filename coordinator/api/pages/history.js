@@ -8,19 +8,16 @@ import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
 import { startChoice } from "./forecast.js";
 import { table } from "./table.js";
-import { badge, outcomeBadge, releaseNumber, time } from "./words.js";
+import { badge, outcomeBadge, time } from "./words.js";
 
 // A superseded revision shows only the outcome of its rollout, if the rollout had one.
-function stateOf({ state, outcome, continues_in: later, outcome_of: other, replaced }) {
+function stateOf({ state, outcome, continues_in: staged, activated_as: active, outcome_of: other, replaced }) {
   if (replaced && outcome === "aborted") return [badge(state), h("small", {}, " replaced")];
-  if (later) return [badge("prepared"), " ", outcomeBadge(outcome)];
+  if (staged || active) return [badge("superseded"), h("small", {}, ` continues in revision ${staged || active}`)];
   if (other && ["aborted", "reverted"].includes(outcome)) return [badge(state), h("small", {}, ` revision ${other} ${outcome}`)];
   if (state === "superseded") return badge(outcome && outcome !== "running" ? outcome : state);
   return [badge(state), outcome && [" ", outcomeBadge(outcome)]];
 }
-
-// A staged release has one row, for the revision with which it became active, or else for its first one.
-const standsForRelease = (entry) => !entry.activated_as && !(entry.first_revision && ["prepared", "withdrawn"].includes(entry.state));
 
 async function comparison(old, fresh) {
   const result = await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } }).catch((problem) => problem);
@@ -44,8 +41,8 @@ export async function history(main, { who, query: filters }) {
   };
   const row = (entry) => {
     const [, number] = entry.version;
-    const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${releaseNumber(entry)}`, onchange: () => pick(number, box.checked) });
-    return [[mayCompare && box, " ", link("revision", number, `Revision ${releaseNumber(entry)}`), entry.applications?.length > 0 && h("small", {}, ` ${entry.applications.join(", ")}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
+    const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${number}`, onchange: () => pick(number, box.checked) });
+    return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`), entry.applications?.length > 0 && h("small", {}, ` ${entry.applications.join(", ")}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
   };
   async function load(before = 0) {
     const query = { before, limit: 50, ...(application && { application }) };
@@ -56,7 +53,7 @@ export async function history(main, { who, query: filters }) {
     revisions = [...revisions.filter(({ version }) => version[1] > newest), ...page.revisions, ...older];
     if (!older.length) next = page.next;
     if (!hasChanged([revisions, next])) return;
-    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.filter(standsForRelease).map(row), empty("There are no revisions yet")),
+    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
       buttons(next > 0 && h("button", { onclick: tried(result, () => load(next)) }, "Load older revisions")));
   }
   await load();

@@ -23,7 +23,7 @@ const failedCount = (state) => sum(state.sites.flatMap((site) => statesOf(site).
 // Lists the servers that have not converged or are offline, including the canaries of a staged rollout.
 export function unconverged({ rollout, next_revision: next }) {
   const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? [])].map((server) => ({ ...server, sync: server.sync === "held" ? "scheduled" : serverState(server.sync) }));
-  return [...of(next).map((server) => ({ ...server, reason: `revision ${releaseNumber(next)}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
+  return [...of(next).map((server) => ({ ...server, reason: `revision ${next.version[1]}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
 }
 
 export function unconvergedCard(state) {
@@ -61,7 +61,7 @@ function serverCounts(state) {
 function releaseSentence(release) {
   const { revision, applications = [], state } = release;
   const halt = { paused: " It is paused.", stopped: " It has stopped." }[state] ?? "";
-  return `Revision ${revision}${applications.length ? ` (${listing(applications)})` : ""} ${releaseReach(release)}.${halt}`;
+  return `Revision ${releaseNumber(release.current_revision || revision, revision)}${applications.length ? ` (${listing(applications)})` : ""} ${releaseReach(release)}.${halt}`;
 }
 
 function systemState({ rollout, next_revision: next }, { failed, waiting }, releases) {
@@ -74,7 +74,7 @@ function systemState({ rollout, next_revision: next }, { failed, waiting }, rele
 // `releases` lists the unfinished releases.
 function headline(state, isStaff, releases) {
   const { rollout } = state;
-  const revision = rollout?.first_revision || state.version[1];
+  const revision = state.version[1];
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
   if (!rollout) return heading(isStaff ? (state.sites.length === 1 ? `Programs at ${state.sites[0].site}` : "Programs at your sites") : `Revision ${revision} is active`, siteSummary(state));
   const counts = serverCounts(state);

@@ -152,8 +152,8 @@ export function releaseReach(release) {
     + (begun.length ? `, has begun at ${listing(begun)}` : "") + (failed.length ? `, and has failed at ${listing(failed)}` : "");
 }
 
-// A release keeps the number of its first revision, even if other changes pass it and give it new revisions.
-export const releaseNumber = ({ first_revision: first, version }) => first || version[1];
+// A release gets a new revision if another change passes it, as in "15 (began as 13)".
+export const releaseNumber = (current, first) => `${current}${first && first !== current ? ` (began as ${first})` : ""}`;
 
 // The revisions that the applications of a server run, starting with the oldest.
 export const revisionsOf = ({ revision, application_revisions: later = {} }) =>

@@ -5,7 +5,7 @@ rollback undoes.
 import anyio.to_thread
 
 from coordinator.releases.revisions import document_source, kept_source, plan, secret_pins
-from coordinator.request import context, release_names, rollout_history, tracks
+from coordinator.request import context, rollout_history, tracks
 from coordinator.state.rollout_record import Record
 from tiercast import errors
 from tiercast.api import base
@@ -222,7 +222,6 @@ async def _check_last_release(ctx: context.RequestContext, application: str) -> 
             return
         if applications.DEFAULT in edited and entry.applications == (application,) and not entry.keeps_versions:
             raise errors.RefusedError(
-                f"revision {release_names.name_of(ctx, revision)} has changed {application} outside its section, so "
-                "--app cannot undo it",
+                f"revision {revision} has changed {application} outside its section, so --app cannot undo it",
                 hint="run `tiercast rollback` without --app, or name an earlier revision with --to",
             )

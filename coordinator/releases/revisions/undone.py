@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 import anyio.to_thread
 
 from coordinator.releases.revisions import document_source, kept_source, plan, section_history
-from coordinator.request import context, release_names, rollout_history, tracks
+from coordinator.request import context, rollout_history, tracks
 from tiercast.common import wording
 from tiercast_core import names
 from tiercast_core.document import applications, release_labels
@@ -189,8 +189,7 @@ def _describe_revision(ctx: context.RequestContext, number: int, places: tuple[u
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.format_path, places), NAMED)
-    name = release_names.name_of(ctx, number)
-    subject = f"the change of revision {name} by {record.author}{suffix}"
+    subject = f"the change of revision {number} by {record.author}{suffix}"
     if record.author == context.COORDINATOR:  # its message is a failure's cause, or describes a migration's step
-        subject = f"the automatic change of revision {name}"
+        subject = f"the automatic change of revision {number}"
     return f"{subject} would be undone: {listed}"

@@ -168,7 +168,7 @@ async def _check_not_done(ctx: context.RequestContext, record: Record, *, is_owe
         revision = record.first_version.revision
         application = f" --app {ctx.track}" if ctx.track else ""  # a revision may carry several releases
         raise errors.ConflictError(
-            f"the rollout of revision {revision} is done, so the abort must name it",
+            f"the rollout of {record.name} is done, so the abort must name it",
             hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort --revision {revision}{application}`",
         )
 
@@ -182,7 +182,7 @@ def _no_such_release_error(ctx: context.RequestContext, record: Record, request:
         if selection.matches_revision(one, request.revision) and not one.is_replaced:
             return _nothing_to_do_error(ctx, one, request.action)
     return errors.ConflictError(
-        f"the current rollout is for revision {record.first_version.revision}, not {request.revision}",
+        f"the current rollout is for {record.name}, not {request.revision}",
         hint=_SHOW_ROLLOUT,
     )
 
@@ -356,13 +356,12 @@ async def _perform_action(
 def _nothing_to_do_error(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
     if views.is_unfinished(ctx, record):
         return errors.ConflictError(
-            f"revision {record.first_version.revision} was released to all servers together, so there "
-            f"is nothing to {action}",
+            f"{record.name} was released to all servers together, so there is nothing to {action}",
             hint=f"to undo {guards.describe(record)}, run `tiercast rollout abort`",
         )
     possible = [f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states]
     return errors.ConflictError(
-        f"the rollout of revision {record.first_version.revision} is {record.state}, so there is nothing to {action}",
+        f"the rollout of {record.name} is {record.state}, so there is nothing to {action}",
         hint=f"run {' or '.join(possible)}"
         if possible
         else "run `tiercast status` to see the servers, or `tiercast rollback` to undo the release",

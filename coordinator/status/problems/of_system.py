@@ -74,7 +74,7 @@ def _of_rollout(record: rollout_record.Record | None) -> Iterator[_Problem]:
         f"{problems.ROLLOUT}/{record.first_version.revision}",
         problems.ROLLOUT,
         severity,
-        f"the rollout of revision {record.first_version.revision} {state}",
+        f"the rollout of {record.name} {state}",
         record.reason or "an operator must resume it",
         f"tiercast rollout{_app_option_text(record.applications)}",
         applications=record.applications,

@@ -195,3 +195,29 @@ async def test_a_hotfix_and_its_rollback_leave_the_other_branches_waiting(anyio_
             "b003",
         }
         assert person.wrong == []
+
+
+async def test_a_release_that_a_hotfix_has_passed_has_one_number_and_stays_finished(anyio_backend):
+    text = simulated_chain.source(2)
+    async with simulated_chain.running(2, text) as chain, browser.opened(chain) as person:
+        main, state = person.page.get_by_role("main"), lambda: chain.mic.ctx.state
+        release = text.replace('version: "1"', 'version: "2"')
+        first = (await chain.apply(release, stages=("site:b001", "rest"), stage_s=0))["version"][1]
+        await chain.apply(release.replace('tax: "7"', 'tax: "8"'), urgent=True)
+        await mic_world.until(lambda: chain.report() or state().latest_rollout.in_progress is None)
+        chain.report()
+        await person.login()
+        await expect(main.get_by_role("heading", level=1)).to_have_text(f"All servers run revision {first + 2}")
+        await person.go("sites")
+        await expect(main.get_by_role("link", name="b001 converged")).to_contain_text(f"r{first + 2}")
+        chain.crashing["b002-a"] = "shop-b002-a"
+        chain.report()
+        await person.go("history")
+        await expect(main.get_by_role("row").nth(1)).to_contain_text(f"Revision {first + 2}")
+        await expect(main.get_by_role("row").nth(1)).to_contain_text("converged")
+        await expect(main.get_by_role("row").nth(3)).to_contain_text(f"continues in revision {first + 2}")
+        await person.go("rollout")
+        title = f"Rollout of revision {first + 2} (began as {first})"
+        await expect(main.locator("header", has_text=title)).to_contain_text("done")
+        await expect(main.get_by_role("button", name="Undo")).to_have_count(0)
+        assert person.wrong == []

@@ -103,7 +103,7 @@ def _format_running(application: applications.Application, site: applications.Si
 
 
 def _format_version(version: applications.Version, *, with_message: bool) -> str:
-    revision, message = version.first_revision or version.revision, version.message if with_message else ""
+    revision, message = version.revision, version.message if with_message else ""
     if not revision:
         return "a revision older than the history"
     return f"revision {revision}" + (f" ({wording.shorten(message, releases.MESSAGE_CHARACTERS)})" if message else "")

@@ -31,9 +31,8 @@ def one_per_release(revisions: Sequence[base.RevisionView]) -> list[base.Revisio
     return listed or list(revisions[:1])  # a short page may have nothing else
 
 
-def number_of(revision: base.RevisionView) -> int:
-    """Return the number that names the release in a revision."""
-    return revision.first_revision or revision.version.revision
+def _format_revision(release: stages.Release) -> str:
+    return wording.revision(release.current_revision or release.revision, release.revision)
 
 
 def format_outcome(revision: base.RevisionView) -> str:
@@ -49,7 +48,7 @@ def table(console: session.Session, releases: Sequence[stages.Release]) -> list[
     head = (*HEAD[:2], "APPLICATION", *HEAD[2:]) if named else HEAD
     rows = [
         (
-            str(one.revision),
+            _format_revision(one).removeprefix("revision "),
             one.state,
             *([", ".join(one.applications) or "all"] if named else []),
             one.author,
@@ -81,7 +80,7 @@ def halted_lines(releases: Sequence[stages.Release], shown: str) -> Iterator[str
         if one.id != shown and one.state != stages.RUNNING:
             action, which = "resume" if one.state == stages.PAUSED else "retry", f"--revision {one.revision}"
             yield (
-                f"revision {one.revision} is {one.state} ({one.reason}); continue it with "
+                f"{_format_revision(one)} is {one.state} ({one.reason}); continue it with "
                 f"`tiercast rollout {action} {which}`, or undo it with `tiercast rollout abort {which}`"
             )
 
@@ -108,7 +107,7 @@ def status_sentence(change: stages.Release, releases: Sequence[stages.Release]) 
 
 def format_name(release: stages.Release) -> str:
     """Return a name such as `revision 3 (new prices)`."""
-    return f"revision {release.revision}" + (f" ({text})" if (text := _subject(release)) else "")
+    return _format_revision(release) + (f" ({text})" if (text := _subject(release)) else "")
 
 
 def _describe_other_release(release: stages.Release) -> str:

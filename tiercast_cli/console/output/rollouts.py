@@ -42,7 +42,7 @@ def closing_line(view: base.RolloutView, took_s: float | None = None) -> str:
     took_ms = _took_ms(view) if took_s is None else took_s * 1000
     staged = f", {view.staged} more in a staged rollout" if view.staged else ""
     line = (
-        f"{view.state}: revision {view.first_revision or view.version.revision}, {printing.count(view.sites, 'site')}, "
+        f"{view.state}: revision {view.version.revision}, {printing.count(view.sites, 'site')}, "
         f"{printing.count(view.asked + view.staged, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
         f"({format_counts(view)}{staged})"
     )
@@ -90,11 +90,6 @@ def _took_ms(view: base.RolloutView) -> float:
     reached_ms = view.reached_after_ms if "reached" in {view.state, view.outcome} else None
     known = (took_ms for took_ms in (view.converged_after_ms, reached_ms) if took_ms is not None)
     return next(known, view.elapsed_s * 1000)
-
-
-def format_rollout_name(current: int, first: int, *, wide: bool = False) -> str:
-    """Name a rollout by its first revision, which stays the same if a later change moves the rollout to another."""
-    return f"revision {first or current}" + (f" (now in revision {current})" if first and wide else "")
 
 
 def format_counts(view: base.RolloutView | base.NextRevision) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from tiercast.api import stages
 from tiercast.common import wording
 from tiercast_cli.console import session, token_rights
-from tiercast_cli.console.output import printing, releases, rollouts
+from tiercast_cli.console.output import printing, releases
 
 HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
 IN_PROGRESS = frozenset({"running", "paused", "stopped"})
@@ -14,7 +14,7 @@ _ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn",
 
 def headline(view: stages.StagesView) -> str:
     """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
-    subject = f"rollout of {rollouts.format_rollout_name(view.version.revision, view.first_revision)}"
+    subject = f"rollout of {wording.revision(view.current_revision or view.version.revision, view.first_revision)}"
     subject += f" for {wording.listing(view.applications)}" if view.applications else ""
     position = f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
     if (steps := view.migration) is not None:

@@ -44,10 +44,7 @@ def overall_state(view: base.StatusView) -> tuple[str, str]:
     counts += f"; {wording.count(waiting, 'server')} with a scheduled change" if waiting else ""
     has_failed = active.state == "failed" or has_failed_server(view)
     if staged is not None and staged.asked:
-        assigned = (
-            f"{wording.count(staged.asked, 'server')} assigned revision "
-            f"{staged.first_revision or staged.version.revision}"
-        )
+        assigned = f"{wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}"
         return "failed" if active.state == "failed" else f"rollout {staged.state}", f"{counts}; {assigned}"
     if has_failed:
         return "failed", counts
@@ -145,7 +142,7 @@ def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
 
 
 def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Blocking:
-    reason = f"revision {following.first_revision or following.version.revision}{one.reason and f': {one.reason}'}"
+    reason = f"revision {following.version.revision}{one.reason and f': {one.reason}'}"
     return msgspec.structs.replace(one, reason=reason)
 
 
@@ -177,11 +174,8 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
         first = view.next_revision.first_revision if view.next_revision else 0
-        yield (
-            "staged rollout of "
-            f"{rollouts.format_rollout_name(view.staged, first, wide=every)}"
-            f"{_format_stage_progress(view.next_revision)}{hint}"
-        )
+        progress = _format_stage_progress(view.next_revision)
+        yield f"staged rollout of {wording.revision(view.staged, first)}{progress}{hint}"
     for one in view.staged_settings or ():
         stage = f"stage {one.stage} of {one.stages}, waiting for {one.waits_for}"
         yield f"staged change of the settings in {one.prefix.removeprefix('/kv/')} by {one.author}: {stage}"

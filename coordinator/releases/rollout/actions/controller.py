@@ -200,7 +200,7 @@ async def _stop_or_revert_owed(
 ) -> None:
     reason = decision.reason
     if isinstance(decision, decide.Revert):
-        message = f"revision {record.first_version.revision} was reverted automatically: {reason}"
+        message = f"{record.name} was reverted automatically: {reason}"
         txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""))
         txn.detail = message
         try:
@@ -216,7 +216,7 @@ async def _stop_or_revert_owed(
             await txn.commit()
             return
     txn = transaction.Transaction(ctx, context.Caller(AUTHOR, "", base.Verb.STEER, ""))
-    txn.detail = f"revision {record.first_version.revision}, {State.STOPPED}: {reason}"
+    txn.detail = f"{record.name}, {State.STOPPED}: {reason}"
     txn.add_event(record, State.STOPPED, reason)
     txn.save_owed(rollout_record.with_state(record, State.STOPPED, reason))
     await txn.commit()
@@ -274,7 +274,7 @@ async def commit_decision(
     `operator` is that user. The caller must hold `write_lock`.
     """
     txn = transaction.Transaction(ctx, operator)
-    txn.detail = f"revision {record.first_version.revision}: skipped a wait"
+    txn.detail = f"{record.name}: skipped a wait"
     try:
         txn.save(await _apply_decision(txn, record, decision, observed))
         await txn.limit_to_team(record, is_revert=isinstance(decision, decide.Revert))
@@ -337,7 +337,7 @@ async def _apply_decision(
             pass  # `Finish`: saving a complete record ends it
     if record.state is not state_before and record.reason:
         txn.caller = txn.caller or context.Caller(AUTHOR, "", base.Verb.STEER, "")
-        txn.detail = f"revision {record.first_version.revision}, {record.state}: {record.reason}"
+        txn.detail = f"{record.name}, {record.state}: {record.reason}"
         txn.add_event(record, record.state, record.reason)
     return record
 

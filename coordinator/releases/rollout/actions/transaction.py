@@ -502,7 +502,7 @@ class Transaction:
             records.Event(
                 self.ctx.clock.wall(),
                 EVENT_KIND,
-                record.version,
+                names.Version(record.version.generation, record.own_revision),
                 now=status,
                 reason=reason,
                 author="" if self.caller is None else self.caller.name,

@@ -61,7 +61,7 @@ def add_withdrawal_note(
 
 
 def _describe_undo(record: Record) -> str:
-    text = f"undoes {_describe(record.first_version.revision, record.author, record.message)}"
+    text = f"undoes {_describe(record.name, record.author, record.message)}"
     return f"{text} for {wording.listing(record.applications)}" if len(record.applications) > 1 else text
 
 
@@ -157,7 +157,7 @@ def revision_message(record: Record, reason: str) -> str:
     """Return the message of the revision that undoes a release. The status of an application shows it as the version
     that the sites run, so it must not read as if that version had been aborted.
     """
-    return f"undo of revision {record.first_version.revision}: {reason}" if record.applications else reason
+    return f"undo of {record.name}: {reason}" if record.applications else reason
 
 
 def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[int]:
@@ -168,15 +168,11 @@ def _active_revisions_after(ctx: context.RequestContext, revision: int) -> list[
 
 def _listing(ctx: context.RequestContext, revisions: Iterable[int]) -> str:
     listed = (ctx.state.records[number] for number in revisions)
-    return wording.listing(
-        _describe(release_names.name_of(ctx, one.revision), one.author, one.message) for one in listed
-    )
+    return wording.listing(_describe(f"revision {one.revision}", one.author, one.message) for one in listed)
 
 
-def _describe(revision: int, author: str, message: str) -> str:
-    return f"revision {revision} by {author}" + (
-        f" ({wording.shorten(message, MESSAGE_CHARACTERS)})" if message else ""
-    )
+def _describe(name: str, author: str, message: str) -> str:
+    return f"{name} by {author}" + (f" ({wording.shorten(message, MESSAGE_CHARACTERS)})" if message else "")
 
 
 def with_note(predicted: forecast.Forecast, text: str, kind: str = UNDO) -> forecast.Forecast:

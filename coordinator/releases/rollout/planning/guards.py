@@ -308,7 +308,7 @@ def scoped_hints(ctx: context.RequestContext) -> Iterator[None]:
 
 def describe(record: rollout_record.Record) -> str:
     """Name a rollout in a sentence, as in `the staged rollout of revision 43 by ada (new prices)`."""
-    subject = f"{'staged ' if record.is_staged else ''}rollout of revision {record.first_version.revision}"
+    subject = f"{'staged ' if record.is_staged else ''}rollout of {record.name}"
     subject += f" for {wording.listing(record.applications)}" if record.applications else ""
     if record.migration is not None:
         subject = f"migration {record.id}"

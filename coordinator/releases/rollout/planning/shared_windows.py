@@ -356,7 +356,7 @@ def _window_in(document: model.Document, role: expansion.PlacedRole) -> str:
 def _staged_error(roles: str, record: Record) -> errors.RefusedError:
     revision = record.first_version.revision
     return errors.RefusedError(
-        f"{roles} switch to a new address or port together in the staged rollout of revision {revision}, "
+        f"{roles} switch to a new address or port together in the staged rollout of {record.name}, "
         "and this change would separate them",
         hint=f"try again when they have switched, or abort that rollout; see `tiercast rollout --revision {revision}`",
     )

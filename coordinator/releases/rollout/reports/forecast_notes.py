@@ -140,7 +140,7 @@ def _postponing_program_notes(
 def _rollout_notes(after: mic_state.State, proposal: request.Proposal) -> Iterator[str]:
     policy, record, running = proposal.policy, after.latest_rollout.in_progress, proposal.running
     if proposal.staged is not None and record is not None and running is not None:
-        yield f"the staged rollout of revision {running.first_version.revision} continues, and includes this change"
+        yield f"the staged rollout of {running.name} continues, and includes this change"
         amendment = proposal.amendment
         if amendment and (excluded := lost_canaries.excluded_servers(amendment.before, amendment.after)):
             yield f"these servers no longer get the whole release: {wording.listing(sorted(excluded))}"
@@ -181,7 +181,7 @@ def _emptied_stage_notes(
 def _auto_revert_notes(record: rollout_record.Record, passing: request.Proposal | None) -> Iterator[str]:
     """Describe the reverts of the rollout in progress, and of a change that is `passing` that rollout."""
     policy = record.policy
-    subject = "the migration" if record.migration else f"revision {record.first_version.revision}"
+    subject = "the migration" if record.migration else record.name
     reverted = f"{subject} is reverted, and its programs restart again or stop"
     if passing is not None and passing.policy.auto_revert and passing.plan.difference.roles:
         yield (

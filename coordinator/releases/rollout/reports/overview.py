@@ -132,8 +132,8 @@ class _ApplicationObserver:
     async def missed_revisions(self) -> dict[str, tuple[int, ...]]:
         """Return the changes that each site lacks, apart from the unfinished releases."""
         ctx, found = self._ctx, collections.defaultdict[str, set[int]](set)
-        listed = {one.revision for one in self.releases}
-        changes = [one for one in self._changes if release_names.name_of(ctx, one.revision) not in listed]
+        listed = {one.current_revision for one in self.releases}
+        changes = [one for one in self._changes if one.revision not in listed]
         for version, servers in self._behind.items():
             later = [one.revision for one in changes if one > version]
             entries = list(filter(None, map(ctx.convergence.targets.get, servers)))

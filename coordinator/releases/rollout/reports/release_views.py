@@ -68,6 +68,7 @@ async def _of_record(ctx: context.RequestContext, record: Record) -> stages.Rele
     return stages.Release(
         id=record.id,
         revision=record.first_version.revision,
+        current_revision=record.own_revision,
         author=record.author,
         message=record.message,
         programs=_programs(attribution.scope),
@@ -144,6 +145,7 @@ async def describe_active_change(
     return stages.Release(
         id=entry.id if own is None else own.id,
         revision=record.revision,
+        current_revision=record.revision,
         author=record.author,
         message=record.message,
         programs=_programs(scope),

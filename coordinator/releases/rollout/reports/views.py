@@ -177,6 +177,7 @@ def describe_rollout(
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
         first_revision=record.first_revision,
+        current_revision=record.own_revision,
         id=record.id,
         applications=record.applications,
         downloads=usage.download_progress_by_site(ctx, ctx.convergence.targets),

@@ -284,7 +284,7 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
         _check_for_failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
     )
     if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
-        return Revert(f"revision {record.first_version.revision} was reverted automatically: {decision.reason}")
+        return Revert(f"{record.name} was reverted automatically: {decision.reason}")
     return decision
 
 

@@ -215,7 +215,7 @@ async def staged_document(ctx: context.RequestContext, record: Record) -> _Prepa
         )
     except merging.OverlapError as overlap:
         raise errors.RefusedError(
-            f"revision {record.first_version.revision} no longer fits the active revision: {overlap.message}",
+            f"{record.name} no longer fits the active revision: {overlap.message}",
             hint="undo it with `tiercast rollout abort`",
         ) from None
 

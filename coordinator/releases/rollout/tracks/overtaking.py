@@ -306,7 +306,7 @@ async def document_undoing_rollout(ctx: context.RequestContext, record: Record) 
 
 def _inseparable_error(record: Record, cause: str) -> errors.RefusedError:
     return errors.RefusedError(
-        f"revision {record.first_version.revision} cannot be undone on its own, because {cause}",
+        f"{record.name} cannot be undone on its own, because {cause}",
         hint="apply a document without that change, or hold it back with `tiercast rollout pause`",
     )
 
@@ -381,8 +381,7 @@ async def _check_secret_versions_exist(ctx: context.RequestContext, record: Reco
         name for name, pin in earlier.items() if name not in stored or not stored[name].version_by_pin(pin)
     ):
         raise errors.RefusedError(
-            f"revision {record.first_version.revision} cannot be undone, because the earlier value of "
-            f"{wording.listing(lost)} is no longer stored",
+            f"{record.name} cannot be undone, because the earlier value of {wording.listing(lost)} is no longer stored",
             hint="set the secret again with `tiercast secret put`",
         )
 

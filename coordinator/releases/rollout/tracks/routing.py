@@ -134,7 +134,7 @@ async def _omission_warning(requested: _Prepared, record: Record) -> base.Fault:
     names, revision = record.applications, record.first_version.revision
     option = f"--app {names[0]}" if len(names) == 1 else f"--revision {revision}"
     message = (
-        f"the staged release of {wording.listing(names)} (revision {revision}) continues, although the file does "
+        f"the staged release of {wording.listing(names)} ({record.name}) continues, although the file does "
         f"not contain it; to end that release, run `tiercast rollout abort {option}`"
     )
     return await composition.locate_finding(
@@ -443,7 +443,7 @@ async def _check_no_edit_is_dropped(
         if texts and await _alters_roles(ctx, texts, staged):
             revision = record.first_version.revision
             raise request.InProgressError(
-                f"the change alters roles that the staged rollout of revision {revision} by {record.author} adds",
+                f"the change alters roles that the staged rollout of {record.name} by {record.author} adds",
                 hint=(
                     f"apply the change again when that rollout has ended; see `tiercast rollout --revision {revision}`"
                 ),

@@ -148,7 +148,7 @@ async def test_the_history_says_where_a_passed_release_continues_and_what_an_abo
     assert [one["continues_in"] for one in shop[:2]] == [0, shop[0]["version"][1]]
     assert (await teams.steer("abort", application="signs"))[0] == ""
     undo = (await teams.answer(Verb.HISTORY, base.History(application="signs")))["revisions"][0]
-    assert undo["message"].startswith(f"undo of revision {release['version'][1]}: aborted by ")
+    assert undo["message"].startswith(f"undo of revision 6 (began as {release['version'][1]}): aborted by ")
 
 
 @pytest.mark.parametrize(("option", "before_window"), [(NIGHT, "1 1"), ({"at_once": True}, "2 2")])

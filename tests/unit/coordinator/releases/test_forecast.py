@@ -93,12 +93,12 @@ async def test_a_repeated_document_does_not_call_the_waiting_sites_other_sites(w
     assert "other site" not in planned["text"]
 
 
-async def test_a_staged_release_keeps_its_first_number_when_changes_pass_it(chain):
+async def test_a_staged_release_is_named_by_its_stored_revision_when_changes_pass_it(chain):
     await chain.change(document("v2"), 10, stages=("site:d", "rest"), stage_s=1.0, auto_revert=True, **NIGHT)
     await chain.change(document("v2", change=with_shops(a="fix")), 20, urgent=True)
     text = (await plan(chain, document("v2", change=with_shops(a="fix", b="fix")), urgent=True))["text"]
-    assert "the staged rollout of revision 3 continues, and includes this change" in text
-    assert "the rollout of revision 3 keeps its own automatic revert" in text
+    assert "the staged rollout of revision 5 (began as 3) continues, and includes this change" in text
+    assert "(began as 3) keeps its own automatic revert" in text
 
 
 async def test_the_rollback_of_a_hotfix_starts_the_release_of_other_sites_only_with_now(waiting):

@@ -67,7 +67,7 @@ async def test_a_rollback_withdraws_only_the_staged_release_that_came_last(optio
     assert both(teams) == ("3 2", "3 2")
     code, response = await roll_back(teams, "shop", **options)
     assert (code, response["unchanged"], response["warnings"]) == ("", False, [])
-    assert undo_notes(response) == [f"undoes revision {release} by admin"]
+    assert undo_notes(response) == [f"undoes revision {release + 1} (began as {release}) by admin"]
     assert (both(teams), await teams.releases()) == (("2 2", "3 2"), [("signs", "running")])
     assert await teams.text() == source("2", "2", STAGED)
 
@@ -356,7 +356,8 @@ async def test_an_abort_does_not_name_the_revisions_of_another_application(optio
     for signs in "21":
         await teams.change(source("2", signs), application="signs")
     response = (await teams.steer("abort", application="shop"))[1]
-    assert undo_notes(response) == [f"undoes revision {release} by admin"]
+    name = f"{release + 4} (began as {release})" if "stages" in options else release
+    assert undo_notes(response) == [f"undoes revision {name} by admin"]
 
 
 @pytest.mark.parametrize("how", ["abort", "rollback"])

@@ -283,7 +283,7 @@ def test_a_rollback_without_an_earlier_release_shows_the_cause_that_the_coordina
     assert requests(cli, Verb.ROLLBACK) == []
 
 
-def test_the_history_is_ordered_by_release_and_says_why_one_was_aborted(cli):
+def test_the_history_lists_every_revision_and_says_why_one_was_aborted(cli):
     history = cli.system.answers[Verb.HISTORY]
 
     def revision(number, **fields):
@@ -292,7 +292,8 @@ def test_the_history_is_ordered_by_release_and_says_why_one_was_aborted(cli):
     revisions = (revision(24, first_revision=22), revision(23), revision(21, outcome="aborted", reason="b1 has failed"))
     cli.system.answers[Verb.HISTORY] = msgspec.structs.replace(history, revisions=revisions)
     lines = cli.run("history").out.splitlines()
-    assert [line.split()[0] for line in lines[1:-1]] == ["r23", "r22", "r21"]
+    assert [line.split()[0] for line in lines[1:-1]] == ["r24", "r23", "r21"]
+    assert "began as r22" in lines[1]
     assert lines[-1] == "r21 aborted: b1 has failed"
     cli.run("history", "-o", "json")
     assert [one.get("reasons", False) for one in requests(cli, Verb.HISTORY)] == [False, True, False]
