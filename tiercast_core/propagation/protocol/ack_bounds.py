@@ -38,7 +38,7 @@ def truncate_ack(state: messages.AckState) -> messages.AckState | None:
         return None
     if (  # as most acks of healthy servers
         not (state.code or state.detail or state.roles or state.workers or state.wait_reason)
-        and not (state.masked_code or state.applications or state.full_disk)
+        and not (state.masked_code or state.applications or state.full_disk or state.default_user)
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
@@ -90,6 +90,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         and len(state.masked_code or "") <= CODE_CHARACTERS
         and len(state.detail) <= limits.DETAIL_CHARACTERS
         and len(state.full_disk) <= limits.DETAIL_CHARACTERS
+        and len(state.default_user) <= CODE_CHARACTERS
         and len(state.roles) <= roles
         and _issuer_and_version_fit(state)
         and (not state.workers or state.workers == _truncate_workers(state.workers))
@@ -109,6 +110,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         workers=_truncate_workers(state.workers),
         platform=state.platform[: program.VERSION_CHARACTERS],
         full_disk=state.full_disk[: limits.DETAIL_CHARACTERS],
+        default_user=state.default_user[:CODE_CHARACTERS],
     )
 
 

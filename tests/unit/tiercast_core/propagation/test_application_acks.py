@@ -32,6 +32,11 @@ def test_an_application_whose_roles_do_not_fit_into_the_ack_lists_none():
     assert ack_bounds.truncate_ack(bounded) is bounded
 
 
+def test_the_name_of_a_default_user_is_bounded():
+    bounded = ack_bounds.truncate_ack(ack(5, default_user="x" * 100_000))
+    assert len(bounded.default_user) == ack_bounds.CODE_CHARACTERS
+
+
 def test_the_largest_acks_of_a_site_are_reported_in_frames_that_fit():
     bounded = ack_bounds.truncate_ack(oversized())
     entries = {f"id{number}": messages.Row(f"id{number}", True, bounded) for number in range(12)}
