@@ -17,7 +17,7 @@ from tiercast import errors
 from tiercast.api import findings
 from tiercast_core.document import applications, grants, model
 from tiercast_core.document.compiler import source
-from tiercast_core.document.reading import empty_parts, format_checks, section_index
+from tiercast_core.document.reading import empty_parts, format_checks, merge, section_index
 from tiercast_core.document.reading.section_index import KEY, Files
 from tiercast_core.formats import positions, yaml_output
 
@@ -230,14 +230,27 @@ def _find_section_document(files: Files, name: str) -> section_index.YamlDocumen
     )
 
 
-def _content(files: Files, piece: section_index.YamlDocumentEntry) -> dict[str, Any]:
+def _part(files: Files, piece: section_index.YamlDocumentEntry) -> merge.ParsedPart:
     parts = section_index.parts((files[piece.file],), needs_marks=True)
-    return next(section_index.data_with_spelling(part) for _, text, part in parts if text.lines_before == piece.start)
+    return next(part for _, text, part in parts if text.lines_before == piece.start)
+
+
+def _content(files: Files, piece: section_index.YamlDocumentEntry) -> dict[str, Any]:
+    return section_index.data_with_spelling(_part(files, piece))
 
 
 def _section(files: Files, name: str) -> dict[str, Any]:
-    piece = section_index.build(files).piece_of(name)
-    return {} if piece is None else {name: _content(files, piece)[KEY][name]}
+    """Return a section for writing it anew. A key without a value stays one, so that validation still finds it."""
+    if (piece := section_index.build(files).piece_of(name)) is None:
+        return {}
+    part = _part(files, piece)
+
+    def keep_empty(value: object, path: findings.Path) -> object:
+        if isinstance(value, dict):
+            return {key: keep_empty(item, (*path, key)) for key, item in value.items()}
+        return msgspec.Raw(b"") if value is None and part.is_empty_key(path) else value
+
+    return {name: keep_empty(section_index.data_with_spelling(part)[KEY][name], (KEY, name))}
 
 
 def _section_texts(files: Files, name: str) -> Iterator[list[str]]:

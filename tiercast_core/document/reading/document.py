@@ -323,12 +323,7 @@ def _report_empty_keys(
     collector: findings.Findings,
 ) -> Collection[findings.Path]:
     """Report the keys without a value, and return their paths."""
-
-    def is_empty(path: findings.Path) -> bool:
-        part = _part_defining(parts, path)
-        return part.depth(path) == len(path) and not part.spelling(path)
-
-    reported = empty_keys.check(written, compiled, is_empty)
+    reported = empty_keys.check(written, compiled, lambda path: _part_defining(parts, path).is_empty_key(path))
     for finding in reported.values():
         collector.add(_add_position(parts, finding, key=True))
     return reported.keys()

@@ -50,6 +50,10 @@ class ParsedPart:
             return ""
         return positions.nearest(self.marks(), path)[0].written
 
+    def is_empty_key(self, path: findings.Path) -> bool:
+        """Return whether the null at a path is a key without a value, as opposed to a written `null`."""
+        return self.depth(path) == len(path) and not self.spelling(path)
+
     def position(self, path: findings.Path, *, key: bool = False) -> positions.Position:
         """Return the file, line and column of the value at a path. If `key` is set, return the position of the
         value's key.

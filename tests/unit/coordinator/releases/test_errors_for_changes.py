@@ -98,3 +98,14 @@ def test_many_old_mistakes_do_not_hide_a_new_one():
     resolved = altered.resolve_severities(collector.result(), new, (old,))
     assert [one.message for one in resolved if one.severity == "error"] == ["new"]
     assert len(resolved) == limits.FINDINGS
+
+
+@pytest.mark.parametrize("style", ["block", "flow"])
+async def test_an_empty_key_in_a_section_is_rejected(monkeypatch, style):
+    section = {"web": {"templates": {"web": {"type": "process", "params": {"command": ["web", "2"], "user": "X"}}}}}
+    content = yaml.safe_dump({"applications": section}, default_flow_style=style == "flow").replace("X", "")
+    async with system_with_the_mistake(monkeypatch) as chain:
+        request = base.Apply(source=source(content), application="web")
+        code, response = await chain.world.ask(chain.mic, base.Verb.APPLY, request)
+        assert code == "invalid"
+        assert [one["path"][-1] for one in response["findings"] if one["severity"] == "error"] == ["user"]

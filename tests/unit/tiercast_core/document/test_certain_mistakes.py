@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support import terminal
 from tiercast_core.document import altered, model, reading
 from tiercast_core.host import role_types
 
@@ -161,3 +162,8 @@ def test_a_flat_document_rejects_an_empty_key_but_not_a_null_in_json():
 )
 def test_a_document_that_may_be_right_gets_only_a_warning(before, after):
     assert [severity for severity, _line in judge(TEXT.replace(before, after), TEXT)] == ["warning"]
+
+
+@pytest.mark.parametrize("command", ["validate", "compile", "fmt"])
+def test_no_command_turns_an_empty_key_into_a_null(tmp_path, command):
+    assert terminal.Terminal(tmp_path).run(command, "-", stdin=with_mistake("empty user").encode()).exit == 3
