@@ -22,7 +22,7 @@ from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
 from tiercast.common import key_names, limits
 from tiercast_core import names
-from tiercast_core.propagation.keys import reader_table, turn_grants
+from tiercast_core.propagation.keys import reader_table, turn_grants, turns
 from tiercast_core.trust import tokens
 
 LISTED = 1000  # programs in one response
@@ -36,7 +36,9 @@ async def acknowledge(ctx: context.RequestContext, caller: context.Caller, reque
     ack, acked = _record(ctx, caller, request), readers.Acked()
     if ack.turn is not None:
         table, now = ctx.component(followers.Reports).table, ctx.clock.monotonic()
-        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=followers.collecting_s(ctx) > 0)
+        is_collecting = followers.collecting_s(ctx) > 0
+        canary_s = _find_canary_s(ctx, ack.prefix) if ack.turn.phase == "asking" else 0.0
+        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=is_collecting, canary_s=canary_s)
     if site_readers.misses_own_values(ctx, ack):
         return msgspec.structs.replace(
             acked,
@@ -44,6 +46,14 @@ async def acknowledge(ctx: context.RequestContext, caller: context.Caller, reque
             "which has only the base; read the server's copy with `tiercast.Local()` or --local",
         )
     return acked
+
+
+def _find_canary_s(ctx: context.RequestContext, prefix: str) -> float:
+    """Return for how long the first replica must be ready with a staged change of the folder, or 0 without one."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    own = (one.change for folder, one in ctx.kv.owned.staged.items() if reader_table.overlap(folder.decode(), prefix))
+    running = (one for one in own if one.state == staged_changes.RUNNING and one.is_written)
+    return max((turns.canary_time_s(one.stage_s) for one in running), default=0.0)
 
 
 def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connection: str) -> bool:

@@ -63,6 +63,8 @@ class Survey:
             and (wanted.startswith(prefixes) or any(one.startswith(wanted) for one in prefixes))
         }
         self.servers = {server: one for server, one in ctx.convergence.targets.items() if one.site in reached}
+        self.canary_s = 0.0
+        """The field of each `Query`."""
         self._responses: dict[names.ServerId, _Response] = {}
         self._expired: set[names.ServerId] = set()
 
@@ -112,7 +114,7 @@ class Survey:
         queries = {}
         for server in servers:
             revision = min(self._revision, origin.revisions.get(self.servers[server].site, self._revision))
-            queries[server] = server, reader_table.Query(self._prefix, revision, hold_s)
+            queries[server] = server, reader_table.Query(self._prefix, revision, hold_s, self.canary_s)
         times: dict[names.ServerId, tuple[float, float]] = {}
         for server, response in (await ctx.servers.call_each(operations.READERS, queries, within_s, times)).items():
             if not isinstance(response, server_requests.Failure):

@@ -10,7 +10,7 @@
 #
 # A program in another language gets the settings as variables, and its replicas take turns to restart for a change:
 #
-#   tiercast kv exec shop/ --restart --turns shop --ready CHECK --cache /dev/shm/shop.cache -- PROGRAM
+#   tiercast kv exec shop/ --restart --ready CHECK --cache /dev/shm/shop.cache -- PROGRAM
 #
 # kv-exec.Dockerfile adds that command to its image, and renew-token.yaml keeps the token valid.
 apiVersion: apps/v1

@@ -6,8 +6,11 @@
 #
 # Use the new image in app.yaml. Remove `command` and `startupProbe` there, and give your program's command as `args`.
 # The program gets the key shop/colour as the variable SHOP_COLOUR, and is restarted when a key changes.
-# The replicas restart one at a time, so give the Deployment several, and a `readinessProbe` like the check below.
-# Change that check to suit your program and image. The cache in /dev/shm outlasts the container, but not its pod.
+# The replicas take turns, so give the Deployment several. With this probe, a pod leaves its Service before its turn:
+#
+#   readinessProbe: {exec: {command: [test, -e, /dev/shm/ready]}, periodSeconds: 2, failureThreshold: 1}
+#
+# Change the check below to suit your program and image. The cache in /dev/shm outlasts the container, but not its pod.
 ARG APP=debian:13-slim
 FROM python:3.13-slim AS installer
 COPY tiercast-0.13.0.tar.zst /
@@ -15,5 +18,6 @@ RUN python3 /tiercast-0.13.0.tar.zst
 
 FROM ${APP}
 COPY --from=installer /opt/tiercast /opt/tiercast
-ENTRYPOINT ["/opt/tiercast/bin/tiercast", "kv", "exec", "shop/", "--restart", "--turns", "shop", \
+ENTRYPOINT ["/opt/tiercast/bin/tiercast", "kv", "exec", "shop/", "--restart", \
+    "--ready-file", "/dev/shm/ready", "--stop-delay", "10s", \
     "--ready", "curl -fs localhost:8080/health", "--cache", "/dev/shm/shop.cache", "--"]

@@ -375,12 +375,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ] = None
     settings_turns: Annotated[
-        bool,
+        bool | None,
         _description(
             "Whether the role's replicas at a site take turns to restart for a change of `settings`, so that one of "
-            "them stays ready. It requires a `ready` probe other than `after`."
+            "them stays ready. They do unless it is `false`."
         ),
-    ] = False
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -455,8 +455,6 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                 given = "settings_turns" if self.settings_turns else "settings_json"
                 raise ValueError(f"{given} requires settings, which names the folder")
             return
-        if self.settings_turns and self.ready.after is not None:
-            raise ValueError("settings_turns requires a ready probe that checks the program: tcp, http, exec or notify")
         if self.ready.done:
             raise ValueError(
                 "settings cannot be combined with ready.done; run a program that exits with `tiercast kv exec --local`"

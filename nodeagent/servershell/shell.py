@@ -260,7 +260,7 @@ class ServerShell:
         join_endpoint = enrollment.JoinEndpoint(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
         turns = settings_turns.SiteTurns(self.machine, place.ground)
-        self._window.answer_turn = turns.answer
+        self._window.answer_turn, self._readers.on_query = turns.answer, turns.on_query
         replicas = peer_replicas.Listener(
             place.ground.own,
             lambda: self.machine.subscriber.ack,

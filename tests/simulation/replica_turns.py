@@ -1,4 +1,4 @@
-"""Pods under `kv exec --turns` in virtual time, with the real `Fallback`, `TurnTaker`, table of reports and rule.
+"""Pods under `kv exec --restart` in virtual time, with the real `Fallback`, `TurnTaker`, table of reports and rule.
 
 The figures of a `Service` come from what the programs do, and not from their reports.
 """
@@ -26,7 +26,7 @@ class Pod:
     def __init__(self, service, name, saved):
         self.service, self.name, self.number = service, name, 0
         self.fallback = settings_fallback.Fallback(saved, TIMEOUT_S)
-        self.taker = settings_turns.TurnTaker(self.fallback, "shop")
+        self.taker = settings_turns.TurnTaker(self.fallback, "shop", name if service.commands_differ else "")
         self.is_connected, self.is_in_turn, self.report_at, self.summary = True, False, 0.0, None
         self.fallback.on_values(service.newest, service.now)
         self.start()
@@ -72,7 +72,9 @@ class Pod:
             revision=revision,
         )  # fmt: skip
         service.table.report("shop", ack, now)
-        acked = turn_grants.answer(service.table, "shop", ack, now, is_collecting=now < service.collected_at)
+        acked = turn_grants.answer(
+            service.table, "shop", ack, now, is_collecting=now < service.collected_at, canary_s=service.canary_s
+        )
         self.report_at = now + acked.next_s
         if service.lost_responses:
             service.lost_responses -= 1
@@ -81,7 +83,8 @@ class Pod:
 
 
 class Service:
-    def __init__(self, size):
+    def __init__(self, size, *, commands_differ=False):
+        self.commands_differ, self.canary_s = commands_differ, 0.0
         self.now, self.collected_at, self.table, self.lost_responses = 0.0, 0.0, reader_table.Table(), 0
         self.good = self.newest = Values({"KIND": "good"}, "0")
         self.revision = 2
@@ -92,9 +95,10 @@ class Service:
         self.wait(70)
         self.fewest_serving = size
 
-    def add_pod(self):
+    def add_pod(self, *, has_cache=True):
         self.added += 1
-        self.pods.append(Pod(self, f"pod{self.added}", self.good))
+        self.pods.append(Pod(self, f"pod{self.added}", self.good if has_cache else None))
+        return self.pods[-1]
 
     def change(self, kind):
         number = str(int(self.newest.digest) + 1)
@@ -118,6 +122,7 @@ class Service:
     def remove_pod(self, pod, *, is_killed):
         self.pods.remove(pod)
         if not is_killed:
+            pod.taker.observe(self.now, is_serving=False)
             pod.report(self.now, is_closed=True)
 
     def on_planned_stop(self, pod):

@@ -1,6 +1,7 @@
 """Replicas that take turns keep their service up through any changes, and all get good values in the end."""
 
 import math
+import sys
 
 import hypothesis
 import pytest
@@ -8,7 +9,7 @@ from hypothesis import strategies
 
 from tests.simulation import replica_turns
 from tiercast.api import readers
-from tiercast_core.propagation.keys import reader_table
+from tiercast_core.propagation.keys import reader_table, turn_grants, turns
 from tiercast_core.settings import settings_fallback
 
 PAUSES_S = strategies.sampled_from([0.5, 2, 9, 25, 70])
@@ -170,3 +171,118 @@ def test_a_dead_holder_delays_the_values_that_may_have_killed_it(remedy):
         service.add_pod()
     service.wait(100)
     assert service.is_converged
+
+
+@pytest.mark.parametrize("has_cache", [False, True])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_liveness_probe_does_not_pass_a_value_that_hangs_to_the_next_replica(is_killed, has_cache):
+    service = replica_turns.Service(3)
+    service.change("hangs")
+    service.wait(3)
+    pod = holder_of(service)
+    for pause_s in (0.5, 10, 20, 40, 80, 160, 315, 315, 315):
+        service.wait(15)
+        service.remove_pod(pod, is_killed=is_killed)
+        service.wait(pause_s)
+        pod = service.add_pod(has_cache=has_cache)
+    assert (service.fewest_serving, len(service.stopped_for["1"])) == (2, 1)
+    assert all("has ended twice" in one.taker.rejection for one in service.pods[:2])
+    service.change("good")
+    service.wait(60)
+    assert service.is_converged
+
+
+def test_a_holder_that_is_stopped_after_it_was_ready_delays_nobody():
+    service = replica_turns.Service(3)
+    service.change("good")
+    service.wait(3)
+    first = holder_of(service)
+    service.wait(replica_turns.START_S)
+    service.remove_pod(first, is_killed=False)
+    service.wait(40)
+    assert service.is_converged
+
+
+def test_a_single_replica_does_not_wait_for_its_predecessor():
+    service = replica_turns.Service(1)
+    service.change("good")
+    service.wait(3)
+    service.remove_pod(holder_of(service), is_killed=False)
+    interrupted = service.newest
+    service.write(service.good)
+    service.wait(1)
+    service.add_pod()
+    service.wait(replica_turns.START_S + 2)
+    service.write(interrupted)
+    service.wait(replica_turns.START_S + 2)
+    assert service.is_converged
+
+
+@pytest.mark.parametrize("failovers", [1, 2])
+@pytest.mark.parametrize("remedy", ["none", "other values", "a successor that works"])
+def test_a_failover_does_not_forget_a_dead_holder(remedy, failovers):
+    service = replica_turns.Service(3)
+    service.change("good")
+    service.wait(3)
+    service.remove_pod(holder_of(service), is_killed=True)
+    for _ in range(failovers):
+        service.fail_over()
+        service.wait(60)
+    service.wait(readers.TURN_S - 120 if remedy == "none" else 1)
+    assert (service.fewest_serving, len(service.stopped_for["1"])) == (2, 1)
+    if remedy == "other values":
+        service.change("good")
+    elif remedy != "none":
+        service.add_pod()
+    service.wait(120)
+    assert service.is_converged
+
+
+def test_a_single_replica_does_not_wait_for_the_reports_of_others_after_a_failover():
+    service = replica_turns.Service(1)
+    service.fail_over()
+    service.change("good")
+    service.wait(replica_turns.START_S + 2)
+    assert service.is_converged
+
+
+@pytest.mark.parametrize("stage_s", [30, 120])
+def test_the_others_wait_until_the_canary_of_a_staged_change_has_passed(stage_s):
+    service = replica_turns.Service(12)
+    service.canary_s = turns.canary_time_s(stage_s)
+    service.change("exits_late")
+    service.wait(200)
+    assert (len(service.stopped_for["1"]), service.fewest_serving) == (1, 11)
+    service.change("good")
+    service.wait(replica_turns.START_S + service.canary_s - 1)
+    assert len(service.stopped_for["2"]) == 1
+    service.wait(60)
+    assert (service.is_converged, service.most_in_turn) == (True, 3)
+
+
+def test_replicas_with_different_command_lines_restart_one_at_a_time():
+    service = replica_turns.Service(9, commands_differ=True)
+    service.change("good")
+    service.wait(130)
+    assert (service.is_converged, service.most_in_turn) == (True, 1)
+
+
+@pytest.mark.parametrize("is_proven", [False, True])
+def test_the_work_for_a_round_of_requests_is_linear_in_the_number_of_replicas(is_proven):
+    def count_calls(size):
+        table, calls = reader_table.Table(), []
+        asking = readers.Turn(phase="asking", running="old", wanted="new", ready_s=99.0, asking_s=9.0)
+        first = readers.Turn(running="new", wanted="new", ready_s=99.0) if is_proven else asking
+        acks = [readers.Ack(prefix="/kv/a/", id=str(one), turn=asking if one else first) for one in range(size)]
+        for ack in acks:
+            table.report("shop", ack, 0.0)
+        sys.setprofile(lambda *_: calls.append(None))
+        try:
+            for ack in acks:
+                table.report("shop", ack, 1.0)
+                turn_grants.answer(table, "shop", ack, 1.0, is_collecting=False)
+        finally:
+            sys.setprofile(None)
+        return len(calls)
+
+    assert count_calls(400) < 11 * count_calls(40)

@@ -52,6 +52,16 @@ class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     """Whether the program has failed with the newest values, and has neither rejected nor proved them since."""
     has_rejected: bool = False
     """Whether the program itself has tried and rejected the newest values."""
+    is_starting: bool = False
+    """Whether the program has been started, and has not been ready since."""
+    command: _Name = ""
+    """A digest of the command line, unless the user has named the set."""
+    replicas: Annotated[int, msgspec.Meta(ge=0, le=2**31)] = 0
+    """The field of the same name in the last response, from which a new coordinator learns who is missing."""
+
+    def for_agent(self) -> "Turn":
+        """Omit what only the coordinator uses. Release 0.12.0 rejects these fields."""
+        return msgspec.structs.replace(self, is_starting=False, command="", replicas=0)
 
 
 class TurnDecision(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +72,8 @@ class TurnDecision(msgspec.Struct, frozen=True, kw_only=True):
     """Whether another replica has rejected the values."""
     reason: str = ""
     """For which replica this one waits. With a grant, it is a warning for the program's log."""
+    replicas: int = 0
+    """The size of the set, or 0 if it is not known. Of a larger set, only ready replicas and holders count."""
 
 
 class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

@@ -42,3 +42,9 @@ def relays_without_scopes(roles: Iterable[expansion.PlacedRole]) -> list[names.R
     """Return the relays whose etcd clients may lose keys, because the scopes of their tokens now apply."""
     relays = (role for role in roles if role.type == core_params.IC and "etcd_scopes" not in role.params)
     return [role.name for role in relays if role.params.get("etcd_port") and role.params.get("etcd_tokens")]
+
+
+def turns_without_probe(roles: Iterable[expansion.PlacedRole]) -> list[names.RoleName]:
+    """Return the roles that 0.12.0 rejects, because it requires a probe with `settings_turns: true`."""
+    asking = (role for role in roles if role.type == references.PROCESS and role.params.get("settings_turns"))
+    return [role.name for role in asking if (role.params.get("ready") or {"after": "10s"}).get("after")]

@@ -38,6 +38,11 @@ def name_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:
     return f"role {role.name}" if role.type == _PROCESS else role.type
 
 
+def takes_turns(settings: object, settings_turns: object) -> bool:
+    """Return whether a role with these two parameters takes turns with its replicas to restart for new settings."""
+    return bool(settings) and settings_turns is not False
+
+
 def others_at_site(
     expanded: expansion.Expanded, server: names.ServerName, replica_set: str
 ) -> Iterator[tuple[names.ServerName, names.RoleName]]:

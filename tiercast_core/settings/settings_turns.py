@@ -1,6 +1,6 @@
 """Asks for a turn before a replica restarts for new settings, and keeps the turn until the replica is ready again.
 
-The `process` role and `kv exec --turns` share this state machine, and `propagation.keys.turns` answers it. The module
+The `process` role and `kv exec --restart` share this state machine, and `propagation.keys.turns` answers it. The module
 is pure, and all times are seconds of a monotonic clock.
 
 Invariants:
@@ -20,7 +20,7 @@ from tiercast.api import readers
 from tiercast_core.settings import settings_fallback
 
 _STARTS = 3  # a turn may need two attempts and the return to the last good values
-_ASKING = readers.TurnDecision(reason="it is asking for its turn")
+ASKING = readers.TurnDecision(reason="it is asking for its turn")
 
 
 class Values(settings_fallback.Values, Protocol):
@@ -42,9 +42,10 @@ class TurnTaker(Generic[V]):
     and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Fallback`.
     """
 
-    def __init__(self, fallback: settings_fallback.Fallback[V], name: str = "") -> None:
+    def __init__(self, fallback: settings_fallback.Fallback[V], name: str = "", command: str = "") -> None:
         self._fallback = fallback
-        self._observed = readers.Turn(name=name)
+        self._observed = readers.Turn(name=name, command=command)
+        self._replicas = 0
         self.decision: readers.TurnDecision | None = None
         """The last response to the current request, or None if the replica does not ask."""
         self._ready_at = self._requested_at = math.inf
@@ -69,10 +70,13 @@ class TurnTaker(Generic[V]):
             self.withdraw()
         self._ready_at = min(self._ready_at, now) if is_ready else math.inf
         self._has_stopped = self._has_stopped or not fallback.is_ready
-        if is_ready and self._has_stopped:
+        has_finished = fallback.running is None and fallback.in_use is fallback.newest
+        if (is_ready or has_finished) and self._has_stopped:
             self._holds_until = -math.inf
         self._observed = readers.Turn(
             name=self._observed.name,
+            command=self._observed.command,
+            is_starting=fallback.running is not None and not fallback.is_ready,
             running=running,
             wanted=wanted,
             is_trying=running == wanted and fallback.can_fall_back,
@@ -88,11 +92,11 @@ class TurnTaker(Generic[V]):
             self.withdraw()
             return readers.TurnDecision(is_granted=True)
         if (decision := self.decision) is None:
-            self.decision, self._requested_at = _ASKING, now
+            self.decision, self._requested_at = ASKING, now
         elif decision.is_granted:
             self._holds_until = now + max(readers.TURN_S, _STARTS * self._fallback.ready_timeout_s)
             self.decision, self._has_stopped = None, False
-        return decision or _ASKING
+        return decision or ASKING
 
     def withdraw(self) -> None:
         """Stop asking, and give back a turn that has not been used."""
@@ -101,7 +105,7 @@ class TurnTaker(Generic[V]):
     def describe(self, now: float) -> readers.Turn:
         """Return the state for a report."""
         ready_s = max(0.0, now - self._ready_at) if self._ready_at < math.inf else None
-        turn = msgspec.structs.replace(self._observed, ready_s=ready_s)
+        turn = msgspec.structs.replace(self._observed, ready_s=ready_s, replicas=self._replicas)
         if self.decision is not None and not self.decision.is_granted:
             return msgspec.structs.replace(turn, phase="asking", asking_s=max(0.0, now - self._requested_at))
         is_holding = self.decision is not None or now < self._holds_until
@@ -114,5 +118,6 @@ class TurnTaker(Generic[V]):
 
     def on_decision(self, reported: readers.Turn, decision: readers.TurnDecision) -> None:
         """Record the response to a report. The next report must not be prepared before this call."""
+        self._replicas = decision.replicas or self._replicas
         if self.decision is not None and (reported.phase, reported.wanted) == ("asking", self._observed.wanted):
             self.decision = decision

@@ -88,23 +88,26 @@ def _describe_replicas(wanted: expansion.Expanded, active: expansion.Expanded) -
     for (folder, roles), *others in by_set.values():
         elsewhere = f", as do their counterparts at {wording.count(len(others), 'other site')}" if others else ""
         yield (
-            f"the replicas {wording.listing(sorted(roles))} restart together when a key in "
-            f"{upward_keys.format_key(folder)} changes{elsewhere}; `keep` does not apply to settings, so give "
-            "them a `ready` probe and `settings_turns: true` if one of them must keep serving"
+            f"the replicas {wording.listing(sorted(roles))} can restart together when a key in "
+            f"{upward_keys.format_key(folder)} changes{elsewhere}; give their servers fixed addresses instead of "
+            "`auto`, so that they can take turns"
         )
 
 
 def _group_replicas(expanded: expansion.Expanded) -> dict[tuple[str, str, bytes], list[str]]:
-    """Return the roles with `settings` by their replica set, site and folder, unless all of them take turns."""
-    groups: dict[tuple[str, str, bytes], list[str]] = {}
-    without_turns = set[tuple[str, str, bytes]]()
+    """Return the roles with `settings` by their set, site and folder, if `auto` keeps them from taking turns."""
+    groups: dict[tuple[str, str, bytes], dict[str, names.ServerName]] = {}
     for placed in expanded.by_type.get(references.PROCESS, ()):
-        if isinstance(folder := placed.params.get("settings"), str) and placed.site:
+        folder, wish = placed.params.get("settings"), placed.params.get("settings_turns")
+        if isinstance(folder, str) and replica_sets.takes_turns(folder, wish) and placed.site and placed.server:
             key = replica_sets.name_of(expanded, placed), placed.site, published_keys.absolute_key(folder)
-            groups.setdefault(key, []).append(placed.name)
-            if not placed.params.get("settings_turns"):
-                without_turns.add(key)
-    return {key: groups[key] for key in without_turns}
+            groups.setdefault(key, {})[placed.name] = placed.server
+    hidden = {name for name, one in expanded.document.servers.items() if expansion.control_address(one) == model.AUTO}
+    return {
+        key: list(roles)
+        for key, roles in groups.items()
+        if len({*roles.values()}) > 1 and not hidden.isdisjoint(roles.values())
+    }
 
 
 def _list_folders(folders: set[bytes]) -> str:

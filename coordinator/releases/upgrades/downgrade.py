@@ -84,6 +84,9 @@ def lost_restrictions(ctx: context.RequestContext, version: str) -> Iterator[Obs
     if relays := changed_behaviour.relays_without_scopes(roles):
         message = f"every token in `etcd_tokens` of {wording.listing(sorted(relays))} could read all published keys"
         yield Obstacle("document", message, "add `etcd_scopes: true` to their `params`, and apply the document")
+    if unchecked := changed_behaviour.turns_without_probe(roles):
+        message = f"{wording.listing(sorted(unchecked))} would be rejected, because `settings_turns` needs a probe"
+        yield Obstacle("document", message, "add a `ready` probe or remove `settings_turns`, and apply the document")
 
 
 def _selected_release_warning(ctx: context.RequestContext, version: str) -> tuple[str, str]:

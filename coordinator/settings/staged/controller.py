@@ -15,6 +15,7 @@ from tiercast import errors
 from tiercast.api import staged_changes
 from tiercast_core.document import upward_keys
 from tiercast_core.host import logs
+from tiercast_core.propagation.keys import turns
 
 POLL_S: Final = 0.5  # between two rounds of requests to the servers of a stage
 SERVERS_PER_S: Final = 200  # a larger stage is asked less often
@@ -123,7 +124,7 @@ async def _try_to_advance(ctx: context.RequestContext, folder: bytes, run: _Run)
 async def _observe(ctx: context.RequestContext, run: _Run, sites: list[str]) -> observations.Observation:
     change = run.stored.change
     question = surveys.Question(change.prefix, run.stored.revision, sites, includes_clients=change.is_in_last_stage)
-    return await surveys.observe(ctx, question)
+    return await surveys.observe(ctx, question._replace(canary_s=turns.canary_time_s(change.stage_s)))
 
 
 async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator) -> None:

@@ -25,6 +25,8 @@ class Question(NamedTuple):
     sites: Collection[str]
     wait_s: float = 0.0
     includes_clients: bool = False
+    canary_s: float = 0.0
+    """Tells the servers that a change is running; see `reader_table.Query`."""
 
 
 def _find_freezes(ctx: context.RequestContext) -> set[str]:
@@ -39,6 +41,7 @@ def is_system_frozen(ctx: context.RequestContext) -> bool:
 async def observe(ctx: context.RequestContext, question: Question) -> observations.Observation:
     requested_at = ctx.clock.monotonic()
     survey = server_readers.Survey(ctx, question.folder, question.revision, set(map(names.SiteName, question.sites)))
+    survey.canary_s = question.canary_s
     await survey.run(requested_at + question.wait_s, server_readers.ROUND_S)
     programs, summary = list(survey.programs(with_ended=True)), survey.summary()
     if question.includes_clients:

@@ -30,6 +30,7 @@ from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
 from tiercast.settings import cache_file
 from tiercast_core import role
+from tiercast_core.document import replica_sets
 from tiercast_core.propagation import role_states
 from tiercast_core.settings import settings_fallback, settings_turns, settings_variables
 from tiercast_core.support import masking
@@ -40,6 +41,7 @@ SAVE_AGAIN_S = 10.0
 LAST_REPORT_S = 0.5
 BATCH_S = limits.CRASH_WINDOW_S / 2  # an exit with status 0 after this time is intended, as for the supervisor
 _CHECK_OUTPUT = " (restart_when: "
+_OLD_AGENT = readers.TurnDecision(is_granted=True, reason="the server agent is too old to grant turns by default")
 
 
 class Values(NamedTuple):
@@ -331,7 +333,8 @@ class RoleSettings:
             await self._control.restart(lambda: self._fallback.on_stop(self._now()))
 
     def _takes_turns(self) -> bool:
-        return self._control.current().params.settings_turns
+        params = self._control.current().params
+        return replica_sets.takes_turns(params.settings, params.settings_turns)
 
     def _observe_turn(self) -> None:
         self._turns.observe(self._now(), is_serving=self._passes_probes and not self._is_stopping)
@@ -428,12 +431,13 @@ class RoleSettings:
 
     async def _send(self, ack: readers.Ack) -> float:
         self._number += 1
-        turn = self._turns.describe(self._now()) if self._takes_turns() else None
+        turn = self._turns.describe(self._now()).for_agent() if self._takes_turns() else None
         ack = msgspec.structs.replace(ack, number=self._number, pid=os.getpid(), turn=turn)
         acked = await self._feed.acknowledge(ack)
         if turn is not None and acked.turn:
-            self._turns.on_decision(turn, acked.turn)
-            if acked.turn.is_granted:
+            is_unknown = not acked.turn.replicas and self._control.current().params.settings_turns is None
+            self._turns.on_decision(turn, _OLD_AGENT if is_unknown else acked.turn)
+            if is_unknown or acked.turn.is_granted:
                 self._wake.set()
         return acked.next_s
 

@@ -10,7 +10,7 @@ Invariants:
 import collections
 import itertools
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 import anyio
@@ -90,6 +90,7 @@ class LocalReaders:
         """The revision of the copy, and when a listing has first found it."""
         self._reported = anyio.Event()
         self._began_at = self._clock.monotonic()
+        self.on_query: Callable[[reader_table.Query], None] = lambda _query: None
 
     def record(self, ack: readers.Ack, sender: Sender, allowed: tuple[bytes, ...]) -> None:
         """Record a report. `allowed` has the prefixes that the sender may read. Raises `UsageError` if the report
@@ -148,6 +149,7 @@ class LocalReaders:
 
     async def respond(self, query: reader_table.Query) -> reader_table.ServerReaders:
         """List the programs as soon as the copy has the revision and no program is waiting, or after `wait_s`."""
+        self.on_query(query)
         await self._copy.loaded.wait()
         deadline = self._clock.monotonic() + min(query.wait_s, WAIT_S)
         while True:

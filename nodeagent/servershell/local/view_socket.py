@@ -211,7 +211,7 @@ class LocalViewServer:
         if self._reports is None or self._keys is None:
             raise errors.UsageError("this socket does not accept acknowledgements")
         self._reports.record(ack, sender, (b"",) if sender.is_owner else self._keys.granted_prefixes(sender.uid))
-        if ack.turn is not None and sender.is_owner and self.answer_turn is not None:
+        if ack.role and sender.is_owner and self.answer_turn is not None:
             return await self.answer_turn(ack)
         return readers.Acked()
 

@@ -1,4 +1,4 @@
-"""Grants turns to this server's roles with `settings_turns`, from the state of their replicas at the site.
+"""Grants turns to this server's roles with `settings`, from the state of their replicas at the site.
 
 The agents of a site ask each other directly (`peer_replicas`), so turns need neither a relay nor the coordinator.
 
@@ -18,9 +18,9 @@ import msgspec
 from nodeagent.servershell.restarts import peer_replicas
 from tiercast import errors
 from tiercast.api import readers
-from tiercast.common import key_names, wording
+from tiercast.common import key_names, limits, wording
 from tiercast_core import names
-from tiercast_core.document import expansion, replica_sets, topology
+from tiercast_core.document import expansion, model, replica_sets, topology
 from tiercast_core.hop import driver, streams
 from tiercast_core.propagation import mirror
 from tiercast_core.propagation.keys import reader_table, turns
@@ -28,6 +28,7 @@ from tiercast_core.propagation.protocol import messages, objects
 
 COLLECTING_S: Final = readers.REPORT_S + readers.ATTEMPT_S  # after a restart, until every role has reported again
 PEERS_PER_S: Final = 10  # that one waiting role contacts, because each request is a new TLS connection
+STAGED_S: Final = 30.0  # the coordinator asks about the programs more often while a staged change is running
 STATE_BYTES: Final = 4 * 1024 * 1024
 
 
@@ -63,8 +64,14 @@ class Server(Protocol):
 
 
 class _Report(NamedTuple):
-    turn: readers.Turn
+    turn: readers.Turn | None
+    """None from a worker process of release 0.12.0, which takes no turns by default."""
     received_at: float
+
+
+class _Staged(NamedTuple):
+    canary_s: float
+    until: float
 
 
 class _Peer(msgspec.Struct):
@@ -85,61 +92,87 @@ class SiteTurns:
         self._began_at = self._now()
         self._reports: dict[str, _Report] = {}
         self._peers: dict[names.ServerName, _Peer] = {}
+        self._staged: dict[str, _Staged] = {}
+
+    def on_query(self, query: reader_table.Query) -> None:
+        """Learn of a staged change from the coordinator's question about its programs."""
+        if query.canary_s:
+            now = self._now()
+            self._staged = {folder: one for folder, one in self._staged.items() if now < one.until}
+            self._staged[query.prefix] = _Staged(query.canary_s, now + STAGED_S)
 
     async def answer(self, ack: readers.Ack) -> readers.Acked:
         """Record the turn in a role's report, and decide if the role asks."""
-        assert ack.turn is not None
+        if ack.turn is None and ack.id != ack.role[: limits.NAME_CHARACTERS]:  # the role's program has sent it
+            return readers.Acked()
         own = dict(self._own_roles())
         self._reports = {role: report for role, report in self._reports.items() if role in own}
+        if ack.turn is None:
+            self._reports[ack.role] = _Report(None, self._now())
+            return readers.Acked()
         if (name := own.get(ack.role)) is None:
-            return readers.Acked(next_s=turns.REPORT_S, turn=_wait("the release that changes this role"))
+            return _respond(turns.REPORT_S, _wait("the release that changes this role"), 1)
         turn = msgspec.structs.replace(readers.Turn() if ack.closed else ack.turn, name=name)
         asking = self._reports[ack.role] = _Report(turn, self._now())
-        if turn.phase != "asking":
-            return readers.Acked(next_s=turns.next_report_s(turn, 1), turn=readers.TurnDecision())
         addresses = self._find_peers(name)
-        decision = await self._decide(ack.role, turn, addresses)
+        if (size := len(addresses) + list(own.values()).count(name)) == 1:
+            return _respond(readers.REPORT_S, readers.TurnDecision(is_granted=turn.phase == "asking"), size)
+        if turn.phase != "asking":
+            return _respond(turns.next_report_s(turn, size), readers.TurnDecision(), size)
+        decision = await self._decide(ack, turn, addresses)
         if decision.is_granted:
-            decision = await self._claim(ack.role, asking, addresses)
+            decision = await self._claim(ack, asking, addresses)
         pause_s = min(max(turns.ASK_S, len(addresses) / PEERS_PER_S), turns.REPORT_S)
         pause_s = turns.REPORT_S if decision.is_rejected else pause_s
-        return readers.Acked(next_s=self._env.random.uniform(pause_s / 2, pause_s), turn=decision)
+        return _respond(self._env.random.uniform(pause_s / 2, pause_s), decision, size)
 
-    async def _claim(self, role: str, asking: _Report, addresses: dict[names.ServerName, str]) -> readers.TurnDecision:
+    async def _claim(
+        self, ack: readers.Ack, asking: _Report, addresses: dict[names.ServerName, str]
+    ) -> readers.TurnDecision:
         """Claim the turn, and keep the claim as the grant if the rule still agrees. A later report replaces both."""
-        decision = _wait("its next report")
+        assert asking.turn is not None
+        decision, role = _wait("its next report"), ack.role
         if self._reports.get(role) is asking:
             claim = self._reports[role] = asking._replace(turn=msgspec.structs.replace(asking.turn, phase="holding"))
-            found = await self._decide(role, asking.turn, addresses)
+            found = await self._decide(ack, asking.turn, addresses)
             if self._reports.get(role) is claim:
                 decision, self._reports[role] = found, claim if found.is_granted else asking
         return decision
 
     async def _decide(
-        self, role: str, turn: readers.Turn, addresses: dict[names.ServerName, str]
+        self, ack: readers.Ack, turn: readers.Turn, addresses: dict[names.ServerName, str]
     ) -> readers.TurnDecision:
-        responses = await self._ask_peers(addresses)
-        own, now = self._own_state(), self._now()
-        silent = {name: self._peers[name] for name in addresses.keys() - responses.keys()}
-        others = [
-            turns.Replica(f"{one.role} on {state.server}", one.turn, one.age_s, one.age_s < reader_table.SILENT_S, True)
+        reachable = {name: address for name, address in addresses.items() if address != model.AUTO}
+        responses = await self._ask_peers(reachable)
+        own, now, others = self._own_state(), self._now(), turns.Reporting()
+        silent = {name: self._peers[name] for name in reachable.keys() - responses.keys()}
+        known = (
+            turns.Replica(f"{one.role} on {state.server}", one.turn, now - one.age_s, is_expected=True)
             for state in (own, *responses.values())
             for one in state.roles
-            if one.turn.name == turn.name and one.role != role
-        ]
-        others += (
-            turns.Replica(f"{one.role} on {name}", one.turn, one.age_s + now - peer.responded_at, is_reporting=False)
+            if one.turn.name == turn.name and one.role != ack.role
+        )
+        ended = [
+            turns.Replica(f"{one.role} on {name}", one.turn, peer.responded_at - one.age_s)
             for name, peer in silent.items()
             for one in peer.state.roles
             if one.turn.name == turn.name
-        )
-        decision = turns.decide(turn, others)
+        ]
+        for one in sorted(known, key=lambda one: one.reported_at):
+            if now < one.reported_at + reader_table.SILENT_S:
+                others.add(one.name, one)
+            else:
+                ended.append(one)
+        staged = (one for folder, one in self._staged.items() if reader_table.overlap(folder, ack.prefix))
+        canary_s = max((one.canary_s for one in staged if now < one.until), default=0.0)
+        decision = turns.decide(turn, others, ended, now, canary_s=canary_s)
         unknown = [state.server for state in (own, *responses.values()) if state.is_collecting]
         unknown += (name for name, peer in silent.items() if now < peer.silent_since + reader_table.SILENT_S)
         if decision.is_granted and unknown:  # such a server may have a holder
             return _wait(f"a response from {wording.listing(sorted(unknown))}")
-        if decision.is_granted and silent:
-            warning = f"the replicas on {wording.listing(sorted(silent))} are ignored, because there is no response"
+        if decision.is_granted and (ignored := sorted(addresses.keys() - responses.keys())):
+            cause = "there is no response" if silent else "their address is `auto`"
+            warning = f"the replicas on {wording.listing(ignored)} are ignored, because {cause}"
             return readers.TurnDecision(is_granted=True, reason=warning)
         return decision
 
@@ -157,7 +190,9 @@ class SiteTurns:
         return ServerState(
             "" if own is None else own.name,
             tuple(
-                RoleState(role, one.turn, now - one.received_at) for role, one in reports.items() if role not in done
+                RoleState(role, one.turn, now - one.received_at)
+                for role, one in reports.items()
+                if role not in done and one.turn is not None
             ),
             now < self._began_at + COLLECTING_S and not roles.keys() <= self._reports.keys(),
         )
@@ -212,7 +247,7 @@ class SiteTurns:
 
 def _roles_with_turns(expanded: expansion.Expanded, server: names.ServerName) -> Iterator[tuple[str, str]]:
     for placed in expanded.by_server.get(server, ()):
-        if placed.running and placed.params.get("settings_turns"):
+        if placed.running and replica_sets.takes_turns(*map(placed.params.get, ("settings", "settings_turns"))):
             folder = key_names.absolute(placed.params.get("settings") or "")
             yield placed.name, _digest(replica_sets.name_of(expanded, placed), folder)
 
@@ -220,6 +255,10 @@ def _roles_with_turns(expanded: expansion.Expanded, server: names.ServerName) ->
 def _digest(replica_set: str, folder: str) -> str:
     """Name a set within the length that a report allows."""
     return hashlib.sha256(f"{replica_set}\0{folder}".encode()).hexdigest()[:32]
+
+
+def _respond(next_s: float, decision: readers.TurnDecision, replicas: int) -> readers.Acked:
+    return readers.Acked(next_s=next_s, turn=msgspec.structs.replace(decision, replicas=replicas))
 
 
 def _wait(what: str) -> readers.TurnDecision:

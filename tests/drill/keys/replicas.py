@@ -1,4 +1,4 @@
-"""Three slow pods under `kv exec --turns`, and three roles with `settings_turns` at the branch, read one folder.
+"""Three slow pods under `kv exec --restart`, and three roles with `settings` at the branch, read one folder.
 
 A client sends requests to each of them all the time. At least two pods and two roles must serve at every moment, while
 they take good values, a rotated password and values that prevent readiness, also through a failover and offline.
@@ -89,7 +89,7 @@ class Drill:
         self._put_password("--wait", "none")
         self._deployer.retry(*self._prepare("good"))
         for port in PODS:
-            options = ["--secrets", PREFIX, "--restart", "--turns", "web", "--cache", f"web{port}.cache"]
+            options = ["--secrets", PREFIX, "--restart", "--cache", f"web{port}.cache"]
             options += ["--ready", f"curl -fso /dev/null 127.0.0.1:{port}", "--ready-timeout", READY_TIMEOUT]
             program = [*PROGRAM, str(self._log), "127.0.0.1", str(port)]
             world.launch(
@@ -98,7 +98,7 @@ class Drill:
         system.write_document("replicas")
         document = json.loads(system.document.read_bytes())
         document["keys"]["publish"].append(PREFIX)
-        params = {"settings": PREFIX, "settings_turns": True, "start_timeout": READY_TIMEOUT}
+        params = {"settings": PREFIX, "start_timeout": READY_TIMEOUT}
         document["templates"]["web"] = {"type": "process", "params": params}
         for role, (server, port) in ROLES.items():
             own = {"command": [*PROGRAM, str(self._log), "{address}", str(port)], "ready": {"tcp": port}}

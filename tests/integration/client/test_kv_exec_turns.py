@@ -1,8 +1,9 @@
-"""Replicas under `kv exec --turns`, with a real coordinator. A replica becomes ready when the test opens its gate."""
+"""Replicas under `kv exec --restart`, with a real coordinator. A replica becomes ready when the test opens its gate."""
 
 import contextlib
 import itertools
 import os
+import shlex
 import subprocess
 import sys
 
@@ -12,6 +13,7 @@ from coordinator.keys import followers
 from tests.support import conditions, direct_world, terminal
 from tiercast.api import base, readers, secrets
 from tiercast_cli.console import exits
+from tiercast_cli.keys.settings import program_turns
 
 pytestmark = pytest.mark.integration
 FOLDERS = (f"web{number}/" for number in itertools.count())
@@ -20,8 +22,9 @@ COMMAND = """if True:
     from tiercast_cli.keys.settings import program_runs
     from tiercast_core.settings import settings_fallback
     from tiercast.common import limits
-    from tiercast.settings import sources
+    from tiercast.settings import reports, sources
     program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = 0.05
+    program_runs.UNCHECKED_S, reports.EXIT_S = 1, 60
     program_runs.RECHECK_S, program_runs.RECHECKS, sources.SECRETS_S = 0.2, 1, 0.2
     limits.PROBATION_S = %r
     main.main()
@@ -53,22 +56,26 @@ class Service:
     def open_gate(self, values):
         (self.directory / f"gate-{values}").touch()
 
-    def start(self, names, *options, probation_s=3600):
+    def start(self, names, *options, **more):
         system, scopes = self.system, (f"kv:{self.folder}:r", f"reveal:{self.folder}")
         token = system.new_token(self.folder[:-1], scopes=scopes)
-        login = {"TIERCAST_SERVER": system.url, "TIERCAST_CA": str(system.ca), "TIERCAST_TOKEN": token}
+        self.login = {"TIERCAST_SERVER": system.url, "TIERCAST_CA": str(system.ca), "TIERCAST_TOKEN": token}
         self.put("good")
         self.open_gate("good")
         for name in names:
-            words = [self.folder, "--env-prefix=", "--restart", "--turns", "web", "--ready", f"test -e up-{name}"]
-            self.processes[name] = process = subprocess.Popen(
-                [sys.executable, "-c", COMMAND % probation_s, "kv", "exec", *words, *options, "--", "sh", "-c", SERVER],
-                env=os.environ | login | {"NAME": name}, cwd=self.directory, text=True, stdin=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-            )  # fmt: skip
-            self.stack.enter_context(process)
-            self.stack.callback(process.terminate)
+            self.launch(name, *options, **more)
         self.await_readers(*["current"] * len(names))
+
+    def launch(self, name, *options, probation_s=3600, has_check=True):
+        words = [self.folder, "--env-prefix=", "--restart", *["--ready", f"test -e up-{name}"] * has_check]
+        self.processes[name] = process = subprocess.Popen(
+            [sys.executable, "-c", COMMAND % probation_s, "kv", "exec", *words, *options, "--", "sh", "-c", SERVER],
+            env=os.environ | self.login | {"NAME": name, "TIERCAST_QUICK_READINESS": "0"}, cwd=self.directory,
+            text=True, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE,
+        )  # fmt: skip
+        self.stack.enter_context(process)
+        self.stack.callback(process.terminate)
+        return process
 
     def await_readers(self, *texts):
         """Wait until each text is in the state or in the explanation of another reader, and return these readers."""
@@ -137,6 +144,72 @@ def test_a_replica_that_is_down_needs_no_turn_and_keeps_the_last_ready_one_up(se
     conditions.until(lambda: service.starts_with("new") == ["a", "b"])
 
 
+def test_replicas_without_a_check_take_turns_too(service):
+    service.start("ab", has_check=False)
+    service.put("wrong")
+    service.await_readers("rejected: the program exited", "rejected: not tried")
+    assert len(set(service.starts_with("wrong"))) == 1
+
+
+def test_replicas_can_restart_together(service):
+    service.start("ab", "--together")
+    service.put("new")
+    conditions.until(lambda: len(service.starts_with("new")) == 2)
+
+
+def test_a_holder_that_is_stopped_keeps_its_turn_and_has_failed_after_the_second_stop(service):
+    service.start("ab", "--turns", "web")
+    service.put("hangs")
+    (name,) = conditions.until(lambda: service.starts_with("hangs"))
+    first = service.processes[name]
+    first.terminate()
+    first.wait()
+    service.await_readers(f"(pid {first.pid})")
+    second = service.launch(name, "--turns", "web")
+    conditions.until(lambda: sum(turn.is_starting for turn in reported_turns(service)) == 1)
+    conditions.until(lambda: len(service.starts_with("hangs")) == 2)
+    second.terminate()
+    service.await_readers(f"(pid {second.pid}) has ended twice")
+    assert service.starts_with("hangs") == [name, name]
+
+
+@pytest.mark.parametrize("delay", ["1s", "1h"])
+def test_the_ready_file_disappears_while_the_program_still_serves(service, delay):
+    ready = service.directory / "ready"
+    service.start("a", "--ready-file", "ready", "--stop-delay", delay)
+    conditions.until(ready.exists)
+    service.put("new")
+    conditions.until(lambda: not ready.exists())
+    if delay == "1h":
+        assert ((service.directory / "up-a").exists(), service.starts_with("new")) == (True, [])
+    else:
+        conditions.until(lambda: service.starts_with("new"))
+        assert not ready.exists()
+        service.open_gate("new")
+        conditions.until(ready.exists)
+    service.processes["a"].terminate()
+    service.processes["a"].wait()
+    assert not ready.exists()
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("/opt/bin/shop --port 81", "shop"),
+        ("python3.12 -u /srv/shop.py 81", "python shop.py"),
+        ("python -X dev -m shop.web --port 81", "python shop.web"),
+        ("java -Xmx1g -Dserver.port=81 -jar lib/shop.jar", "java shop.jar"),
+        ("java -cp a.jar com.acme.Shop 81", "java com.acme.Shop"),
+        ("node -r ./trace.js shop.js 81", "node shop.js"),
+        ("node --inspect-port 9229 shop.js", "node"),
+        ("python -u shop --config 81.py", "python"),
+        ("sh -c 'PORT=81 exec node shop.js'", "sh"),
+    ],
+)
+def test_the_name_of_a_set_has_the_script_but_nothing_that_differs_between_replicas(command, name):
+    assert program_turns.name_program(shlex.split(command)) == name
+
+
 def reported_turns(service):
     table = service.system.mic.ctx.component(followers.Reports).table
     return [entry.ack.turn for entry in list(table.by_folder[f"/kv/{service.folder}"].values())]
@@ -146,8 +219,9 @@ def reported_turns(service):
     "options",
     [
         "--turns web --ready true",
-        "--restart --turns web",
-        "--restart --ready true --turns web --spread 1m",
+        "--together",
+        "--restart --turns web --together",
+        "--restart --ready-file missing/ready",
         "--restart --ready true --turns web --dir .",
         "--restart --ready true --turns=",
         "--restart --ready true --turns --stop-scope=main",

@@ -57,13 +57,25 @@ _restart_options = options.combine(
         type=options.Duration(),
         help=f"Kill the program this long after SIGTERM [default: {limits.STOP_TIMEOUT_S:g}s, only for a restart].",
     ),
+    click.option(
+        "--ready-file",
+        metavar="FILE",
+        type=click.Path(dir_okay=False, path_type=pathlib.Path),
+        help="Create this file while the program is ready and no restart is coming, for a readiness probe to test.",
+    ),
+    click.option(
+        "--stop-delay",
+        type=options.Duration(),
+        help="Before a restart, remove --ready-file and wait this long, for a load balancer to notice.",
+    ),
     click.option("--spread", type=options.Duration(), help="Delay each restart by a random time up to this duration."),
     click.option(
         "--turns",
         metavar="NAME",
-        help="Take turns with the replicas that have the same account, folder and NAME, so that one of them stays "
-        "ready. If the first replica rejects new values, the others do not try them. It requires --ready.",
+        help="Name the set of replicas that take turns to restart [default: those with the same account, folder and "
+        "program].",
     ),
+    click.option("--together", is_flag=True, default=None, help="Restart without waiting for a turn."),
 )
 
 
@@ -113,8 +125,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     secret_cache, restarts = given.pop("secret_cache"), _read_restart_options(given)
     if secret_cache is not None and secrets is None:
         raise errors.UsageError("--secret-cache requires --secrets")
-    if restarts is not None and restarts.turns and socket is not None:
-        hint = "omit --local, or run the program as a role with `settings` and `settings_turns`"
+    if given["turns"] and socket is not None:
+        hint = "omit --local, or run the program as a role with `settings`"
         raise errors.UsageError("--turns cannot be used with --local, because the coordinator grants turns", hint=hint)
     source: sources.Source
     turns: program_turns.Turns[Any] | None = None
@@ -124,8 +136,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
         if isinstance(variables, settings_variables.JsonVariable):
             variables.shapes = _read_shapes(console, source.prefix)
-        if restarts is not None and restarts.turns:
-            turns = program_turns.Turns(console, api, restarts.turns)
+        if restarts is not None and not given["together"]:
+            turns = program_turns.Turns(console, api, given["turns"] or "", words)
             source.send_report = turns.send
     elif secrets is None:
         source = sources.Published(socket, prefix, words[0])
@@ -194,22 +206,23 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
     if timeout_s is not None and timeout_s < (least_s := 2 * program_runs.STARTUP_S):
         raise errors.UsageError(f"--ready-timeout is too short: {timeout_s:g}s (minimum {least_s:g}s)")
     if given["turns"] is not None:
-        _check_turns(given["turns"], has_ready=bool(ready), has_spread=given["spread"] is not None)
+        _check_turns(given["turns"], is_together=bool(given["together"]))
+    if (ready_file := given["ready_file"]) is not None and not os.access(ready_file.parent, os.W_OK | os.X_OK):
+        raise errors.UsageError(f"--ready-file cannot be created: {ready_file.parent} is not a writable directory")
     return program_runs.Options(
         ready=ready,
         ready_timeout_s=timeout_s or program_runs.READY_TIMEOUT_S,
         stops_main_only=given["stop_scope"] == "main",
         stop_timeout_s=given["stop_timeout"],
         spread_s=given["spread"] or 0.0,
-        turns=given["turns"] or "",
+        stop_delay_s=given["stop_delay"] or 0.0,
+        ready_file=ready_file,
     )
 
 
-def _check_turns(name: str, *, has_ready: bool, has_spread: bool) -> None:
-    if not has_ready:
-        raise errors.UsageError("--turns requires --ready", hint="a turn ends when the readiness check succeeds")
-    if has_spread:
-        raise errors.UsageError("--turns cannot be used with --spread", hint="omit --spread")
+def _check_turns(name: str, *, is_together: bool) -> None:
+    if is_together:
+        raise errors.UsageError("--turns cannot be used with --together")
     if not (0 < len(name) <= limits.NAME_CHARACTERS and name.isprintable()) or name.startswith("-"):
         rule = f"1 to {limits.NAME_CHARACTERS} printable characters, and must not begin with a hyphen"
         raise errors.UsageError(f"the name in --turns must have {rule}", hint="name the service, as in --turns shop")

@@ -4,6 +4,7 @@ Invariant: without a readiness check, a run is repeated only if it has failed, a
 """
 
 import math
+import pathlib
 import random
 import signal
 import subprocess
@@ -12,7 +13,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from tiercast import errors
-from tiercast.common import limits, wording
+from tiercast.common import limits, redaction, wording
+from tiercast.common import settings as process_settings
 from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
@@ -20,10 +22,11 @@ from tiercast_cli.keys.settings import program_turns, program_values
 from tiercast_core.settings import settings_fallback
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
+UNCHECKED_S = 10.0  # after a restart without a check, the program counts as ready after this time, as a role does
 READY_TIMEOUT_S = 60.0
 CHECK_S = 10.0  # the longest time for one readiness check
 CHECK_PAUSE_S = 0.5
-RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or it takes turns
+RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or others rely on it
 RECHECKS = 3  # this many failures in a row count against the values, as for the probe of a role
 _POLL_S = 0.1
 _NEXT_ATTEMPTS = {
@@ -39,8 +42,8 @@ class Options(NamedTuple):
     stop_timeout_s: float | None = None
     """If it is given, it also limits the stop after a SIGTERM from outside."""
     spread_s: float = 0.0
-    turns: str = ""
-    """The name of the replica set, if the replicas take turns."""
+    stop_delay_s: float = 0.0
+    ready_file: pathlib.Path | None = None
 
 
 def warn_of_overrides(console: session.Session, variables: Mapping[str, str]) -> None:
@@ -69,7 +72,8 @@ class Runner:
         self._turns = turns
         if turns is not None:
             turns.attach(self._fallback, settings.reporter)
-        settings.ready_timeout_s = options.ready_timeout_s if options.ready else 0.0
+        settings.ready_timeout_s = options.stop_delay_s + (options.ready_timeout_s if options.ready else UNCHECKED_S)
+        self._is_advertised: bool | None = None
         self.has_failed = False
         """Whether the last report tells of a failure or a rejection."""
         self._reported: object = None
@@ -100,7 +104,7 @@ class Runner:
             if self._options.stop_timeout_s is not None:
                 command.stop_timeout_s = self._options.stop_timeout_s
             self._starts, self._started_at, self._check_failure = self._starts + 1, time.monotonic(), ""
-            self._check_at, self._relapses, self._misses = self._started_at + STARTUP_S, [], 0
+            self._check_at, self._relapses, self._misses = self._started_at + self._startup_s(), [], 0
             self._has_ended = False
             if (step := self._supervise(command, received)) is None:
                 return self._on_exit(command, received)
@@ -108,6 +112,7 @@ class Runner:
                 self._abandon()
             else:
                 self._announce_restart(values)
+                self._drain(command, received)
                 self._fallback.on_stop(time.monotonic())
             self._report()
             code = _stop(command)
@@ -139,15 +144,42 @@ class Runner:
             self._report()
             if step is not None:
                 return step
+            self._advertise(is_ready=self._fallback.is_ready and not self._misses)
             is_late = not self._fallback.is_ready and now >= self._started_at + self._fallback.ready_timeout_s
             if is_late and not has_warned:
                 self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
                 has_warned = True
 
+    def _startup_s(self) -> float:
+        """Return the time until the first check. Without a check, the program is ready then."""
+        is_quick = process_settings.variable(self._console.environment, process_settings.QUICK_READINESS) == "1"
+        is_awaited = self._starts > 1 or self._options.ready_file is not None
+        return UNCHECKED_S if is_awaited and not (self._options.ready or is_quick) else STARTUP_S
+
+    def _drain(self, command: user_command.UserCommand, received: list[int]) -> None:
+        """Let a program that works serve the requests that a load balancer still sends to it."""
+        is_working = self._fallback.is_ready and self._misses < RECHECKS
+        stop_at = time.monotonic() + (self._options.stop_delay_s if is_working else 0.0)
+        self._observe_outage(is_serving=False)
+        while time.monotonic() < stop_at and command.process.poll() is None and not _must_end(received):
+            time.sleep(_POLL_S)
+            command.reap()
+
     def _observe_outage(self, *, is_serving: bool) -> None:
-        """Tell the other replicas at once that they cannot rely on this one."""
-        if self._turns is not None and not is_serving:
-            self._turns.observe(is_serving=False)
+        """Tell the load balancer and the other replicas at once that they cannot rely on this one."""
+        if not is_serving:
+            self._advertise(is_ready=False)
+            if self._turns is not None:
+                self._turns.observe(is_serving=False)
+
+    def _advertise(self, *, is_ready: bool) -> None:
+        """Create or remove the file of `--ready-file`. The first call also removes that of a killed predecessor."""
+        if (path := self._options.ready_file) is not None and is_ready != self._is_advertised:
+            self._is_advertised = is_ready
+            try:
+                path.touch() if is_ready else path.unlink(missing_ok=True)
+            except OSError as error:
+                self._console.message(f"warning: cannot update {path}: {redaction.reason(error)}")
 
     def _await_turn(self, step: settings_fallback.Step | None) -> settings_fallback.Step | None:
         """Return the step, unless it is a restart that must wait for its turn."""
@@ -160,7 +192,7 @@ class Runner:
     def _check_readiness(self, command: user_command.UserCommand) -> None:
         assert self._fallback.running is not None
         is_proven = self._fallback.is_ready and not self._fallback.is_on_probation
-        if is_proven and self._turns is None:
+        if is_proven and self._turns is None and self._options.ready_file is None:
             self._check_at = math.inf
             return
         began_at = time.monotonic()
@@ -261,7 +293,7 @@ class Runner:
         postponed, rejection = "--spread delays the restart" if is_delayed else "", fallback.rejection
         self._observe_outage(is_serving=fallback.is_ready)
         if self._turns is not None:
-            postponed, rejection = self._turns.postponed, rejection or self._turns.rejection
+            postponed, rejection = self._turns.postponed or postponed, rejection or self._turns.rejection
         is_service = self._is_service or (not self._has_ended and fallback.in_use is not None)
         state = (
             is_service,

@@ -20,7 +20,7 @@ import msgspec
 
 from tiercast.api import readers
 from tiercast.common import backoff, key_names, limits
-from tiercast_core.propagation.keys import program_hosts
+from tiercast_core.propagation.keys import program_hosts, replica_reports
 
 SILENT_S = 2 * readers.REPORT_S + readers.ATTEMPT_S  # one report may be lost
 FORGET_S = 600.0
@@ -41,6 +41,8 @@ class Query(msgspec.Struct, frozen=True):
     """The revision of the site's keys with which the programs are to be compared."""
     wait_s: float = 0.0
     """How long the agent may wait for that revision, and for the programs' answers."""
+    canary_s: float = 0.0
+    """If a staged change of the folder is running, for how long the first replica of a role must be ready with it."""
 
 
 class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -118,6 +120,7 @@ class Entry(msgspec.Struct, gc=False):
     is_first_failure: bool = False
     """Whether `kv exec` has failed once in its first start, which may have nothing to do with the values."""
     host: program_hosts.Host | None = None
+    replicas: replica_reports.ReplicaSet | None = None
 
     @property
     def secrets(self) -> readers.SecretsInUse | None:
@@ -186,7 +189,8 @@ class Table:
         """The open connections that have carried a report."""
         self._rejecting: dict[Key, Entry] = {}
         self._hosts = weakref.WeakValueDictionary[Key, program_hosts.Host]()
-        """A host is known for as long as one of its entries is."""
+        self._replica_sets = weakref.WeakValueDictionary[Key, replica_reports.ReplicaSet]()
+        """A host or a set is known for as long as one of its entries is."""
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
 
@@ -197,19 +201,12 @@ class Table:
         old = own.get(key)
         if old is not None and old.ack.number > ack.number:
             return key
-        if ack.closed and ack.rejected:  # all failed starts of a program share one entry
-            self._put(starts, _failed_start(ack, old, own.get(starts), now), is_listed=True)
-        elif ack.closed and ack.restarts and not ack.reason:  # a run under `kv exec` has ended cleanly
-            self.remove(starts)
-        elif ack.revision and not ack.closed and (old is None or not old.ack.revision) and starts in own:
-            if own[starts].required_s:
-                own[starts].proven_at = now + own[starts].required_s
-            else:
-                self.remove(starts)
+        replicas = self._find_replicas(account, ack)
+        expected_until = self._count_start(starts, ack, old, replicas, now)
         since = old.rejecting_since if old is not None and old.ack.rejected else now
         carrier = self.connections.setdefault(connection, Connection()) if connection else None
         using_since = old.using_since if old is not None and old.ack.revision == ack.revision else now
-        entry = Entry(ack, now, now if ack.closed else now + SILENT_S, since, carrier, using_since)
+        entry = Entry(ack, now, now if ack.closed else now + SILENT_S, since, carrier, using_since, replicas=replicas)
         entry.first_reported_at = now if old is None else old.first_reported_at
         entry.first_revision = (old is not None and old.first_revision) or ack.revision
         entry.host = host = (old and old.host) or self._hosts.setdefault(starts, program_hosts.Host(ack))
@@ -219,7 +216,34 @@ class Table:
             host.on_report(key, ack, None if old is None else old.ack, now, entry.silent_at)
             if ack.closed:
                 host.on_end(key, ack, entry.first_reported_at, now)
+            if replicas is not None:
+                replicas.report(key, ack, now, expected_until)
         return key
+
+    def _count_start(
+        self, starts: Key, ack: readers.Ack, old: Entry | None, replicas: replica_reports.ReplicaSet | None, now: float
+    ) -> float:
+        """Update the entry that all failed starts of a program share. After a failure, return when the next is due."""
+        last = self._by_account[starts[0]].get(starts)
+        if ack.closed and ack.rejected:
+            self._put(starts, failed := _failed_start(ack, old, last, now), is_listed=True)
+            return failed.silent_at
+        if ack.closed and ack.restarts and not ack.reason:  # a run under `kv exec` has ended cleanly
+            self.remove(starts)
+        elif ack.revision and not ack.closed and (old is None or not old.ack.revision) and last is not None:
+            if replicas is not None:
+                replicas.forget_failures(ack.host)
+            if last.required_s:
+                last.proven_at = now + last.required_s
+            else:
+                self.remove(starts)
+        return -math.inf
+
+    def _find_replicas(self, account: str, ack: readers.Ack) -> replica_reports.ReplicaSet | None:
+        """The replicas of a role are on several servers, and so in no single table."""
+        if ack.turn is None or ack.role:
+            return None
+        return self._replica_sets.setdefault((account, ack.prefix, ack.turn.name), replica_reports.ReplicaSet(SILENT_S))
 
     def end(self, key: Key, now: float) -> None:
         """Record that a process has ended without a last report."""

@@ -107,8 +107,6 @@ def add_kiosk(world, server):
             "start_timeout": f"{START_TIMEOUT_S}s",
         }
         wanted["templates"].setdefault(KIOSK, {"type": "process", "params": params})
-        if document.site_of(wanted, server) in {document.site_of(wanted, other) for other in _servers(world)}:
-            wanted["templates"][KIOSK]["params"]["settings_turns"] = True
         document.place(wanted, f"{KIOSK}-{server}", server, {"like": KIOSK})
 
     is_free = document.site_of(world.document, server) and f"{KIOSK}-{server}" not in world.document["roles"]
@@ -129,7 +127,8 @@ def _check_recovery(world):
         raise BrokenPromiseError("P7", f"the kiosks of {down()} stay down because of their settings")
     if _write(world, "good"):  # the chain must end without a warning
         world.wait(2 * START_S)
-        if world.document["templates"].get(KIOSK, {}).get("params", {}).get("settings_turns"):
+        sites = [document.site_of(world.document, name) for name in _servers(world)]
+        if len(set(sites)) < len(sites):
             _check_turns_end(world)
 
 

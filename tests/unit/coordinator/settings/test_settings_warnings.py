@@ -14,7 +14,6 @@ pytestmark = pytest.mark.anyio
 class Params(builders.ProcessParams, frozen=True):
     keys: tuple[str, ...] = ()
     settings: str | None = None
-    settings_turns: bool = False
 
 
 @pytest.fixture(autouse=True)
@@ -103,17 +102,7 @@ async def test_a_plan_says_which_folders_it_has_not_checked(monkeypatch):
         assert ("till/a/" in empty, "till/b/" in empty, "till/b/" in unchecked) == (True, False, True)
 
 
-@pytest.mark.parametrize(("before", "after", "is_warned"), [(1, 1, False), (1, 2, True), (2, 3, False)])
-async def test_only_the_plan_that_introduces_replicas_warns_that_they_restart_together(before, after, is_warned):
-    world = people_world.World(document=document({"settings": "till/"}, before))
+async def test_a_plan_does_not_warn_of_replicas_that_take_turns():
+    world = people_world.World(document=document({"settings": "till/"}))
     async with world.running() as (served, _):
-        found = await plan_warnings(world, served, document({"settings": "till/", "reload": "SIGHUP"}, after))
-        assert ["restart together" in one and "till-1" in one for one in found] == [True] * is_warned
-
-
-@pytest.mark.parametrize("has_turns", [False, True])
-async def test_a_plan_recommends_turns_to_replicas_that_lack_or_lose_them(has_turns):
-    world = people_world.World(document=document({"settings": "till/", "settings_turns": True}, 2))
-    async with world.running() as (served, _):
-        found = await plan_warnings(world, served, document({"settings": "till/", "settings_turns": has_turns}, 3))
-        assert ["`settings_turns: true`" in one for one in found] == [True] * (not has_turns)
+        assert await plan_warnings(world, served, document({"settings": "till/"}, 2)) == []

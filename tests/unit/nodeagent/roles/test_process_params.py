@@ -28,7 +28,6 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"settings": "24h/"}, "must begin with a letter"),
         ({"settings_json": "NODE_CONFIG"}, "requires settings"),
         ({"settings_turns": True, "ready": {"tcp": 80}}, "settings_turns requires settings"),
-        ({"settings": "till/", "settings_turns": True}, "requires a ready probe"),
         ({"settings": "till/", "settings_json": "NODE_OPTIONS"}, "can run other code"),
         ({"settings": "till/", "settings_json": "a-b"}, "invalid name"),
         ({"settings": "till/", "settings_json": "TIERCAST_SITE"}, "the role itself sets"),

@@ -7,16 +7,18 @@ import anyio.lowlevel
 import msgspec
 import pytest
 
+from coordinator.releases.revisions import settings_warnings
 from nodeagent.servershell.restarts import settings_turns
 from tests.support import source_documents
 from tiercast import errors
 from tiercast.api import readers
-from tiercast_core.document import expansion, model
+from tiercast_core.document import changed_behaviour, expansion, model
+from tiercast_core.propagation.keys import reader_table
 
 pytestmark = pytest.mark.anyio
 TILLS = """
 keys: {publish: [till/]}
-templates: {till: {type: process, params: {command: [till], settings: till/, settings_turns: true, ready: {tcp: 80}}}}
+templates: {till: {type: process, params: {command: [till], settings: till/, ready: {tcp: 80}}}}
 site_templates:
   branch:
     roles: {till1: {like: till}, till2: {like: till, params: {ready: {tcp: 81}}}, till3: {like: till}}
@@ -48,7 +50,7 @@ class Site:
         return state
 
     async def report(self, number, turn):
-        ack = readers.Ack(prefix="/kv/till/", id="till", role=f"b001-till{number}", turn=turn)
+        ack = readers.Ack(prefix="/kv/till/", id=f"b001-till{number}", role=f"b001-till{number}", turn=turn)
         return (await self.agents["b001-b" if number == 3 else "b001-a"].answer(ack)).turn
 
     async def report_all(self):
@@ -111,7 +113,54 @@ async def test_a_server_of_another_site_learns_nothing(site, monkeypatch):
         await site.agents["b001-a"].serve_peer(types.SimpleNamespace(peer=None), b"")
 
 
-def test_a_server_whose_replicas_take_turns_with_others_needs_a_fixed_address():
-    kiosk = f"sites: {{b001: {{network: private, roles: {{till4: {{like: till}}}}, servers: {{c: {model.AUTO}}}}}}}"
-    finding = compile_tills(kiosk, "sites: {b001: {structure: {c: [till4]}}}", compile_=source_documents.only_finding)
+async def test_a_worker_process_that_takes_no_turns_delays_nobody(site):
+    for number in (2, 3):
+        await site.report(number, None)
+    assert (await site.report(1, ASKING)).is_granted
+
+
+async def test_the_first_replica_is_the_canary_while_the_coordinator_asks_about_a_staged_change(site):
+    async def ask(ready_s):
+        await site.report(2, READY)
+        await site.report(3, readers.Turn(running="new", wanted="new", ready_s=ready_s, is_trying=True))
+        return await site.report(1, ASKING)
+
+    site.agents["b001-a"].on_query(reader_table.Query("/kv/till/", 1, canary_s=60))
+    assert "60s of readiness" in (await ask(59.0)).reason
+    assert (await ask(60.0)).is_granted
+    site.now += settings_turns.STAGED_S
+    assert (await ask(10.0)).is_granted
+
+
+KIOSK = (
+    f"sites: {{b001: {{network: private, roles: {{till4: {{like: till}}}}, servers: {{c: {model.AUTO}}}}}}}",
+    "sites: {b001: {structure: {c: [till4]}}}",
+)
+
+
+def test_a_server_needs_a_fixed_address_if_the_document_asks_for_turns():
+    turns = "templates: {till: {params: {settings_turns: true}}}"
+    finding = compile_tills(*KIOSK, turns, compile_=source_documents.only_finding)
     assert (finding.rule, "take turns with b001-till4" in finding.message) == ("S14", True)
+
+
+async def test_by_default_a_replica_without_a_fixed_address_is_ignored_with_warnings(site):
+    before, site.expanded = site.expanded, expansion.expand(compile_tills(*KIOSK))
+    site.agents = {name: site.start_agent(name) for name in site.agents}
+    await site.report_all()
+    decision = await site.report(1, ASKING)
+    assert (decision.is_granted, "b001-c are ignored" in decision.reason) == (True, True)
+    (warning,) = settings_warnings._describe_replicas(site.expanded, before)
+    assert "can restart together" in warning
+    assert not list(settings_warnings._describe_replicas(site.expanded, site.expanded))
+
+
+def test_a_downgrade_needs_a_probe_where_the_document_asks_for_turns():
+    by_name = {
+        "default": {},
+        "probe": {"settings_turns": True, "ready": {"tcp": 80}},
+        "time": {"settings_turns": True, "ready": {"after": "5s"}},
+        "none": {"settings_turns": True},
+    }
+    roles = [types.SimpleNamespace(name=name, type="process", params=params) for name, params in by_name.items()]
+    assert changed_behaviour.turns_without_probe(roles) == ["time", "none"]
