@@ -34,8 +34,7 @@ def tls_context(ca_pem: str) -> ssl.SSLContext:
     The function reads files, so that a newly installed CA counts at once. Raises `InvalidCaError`.
     """
     try:
-        # An empty text would select the CAs of the operating system, so a blank CA must not become empty.
-        certificates = pem.certificates(ca_pem.encode()) + "\n" if ca_pem else None
+        certificates = pem.certificates(ca_pem.encode()) if ca_pem else None
         context = ssl.create_default_context(cadata=certificates)
     except (errors.UsageError, ssl.SSLError, ValueError):
         raise InvalidCaError("the configured CA is not a valid certificate") from None

@@ -21,7 +21,7 @@ def certificates(data: bytes) -> str:
     if data.startswith(_DER):
         return ssl.DER_cert_to_PEM_cert(data)
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
-    if text.isascii() and "PRIVATE KEY-----" not in text:
+    if text.strip() and text.isascii() and "PRIVATE KEY-----" not in text:
         return text
     result = "".join(f"{block}\n" for block in _CERTIFICATES.findall(text))
     if not result or not result.isascii():

@@ -225,6 +225,13 @@ def test_a_certificate_is_the_one_that_was_meant(read: Callable[[Given], str], f
     assert "PRIVATE" not in found
 
 
+@pytest.mark.parametrize("data", [b"", b"\xef\xbb\xbf\r\n"])
+def test_an_empty_ca_file_does_not_switch_off_tls_to_etcd(data: bytes, given: Given) -> None:
+    given.file.write_bytes(data)
+    with pytest.raises(errors.UsageError, match="no certificate"):
+        certificate_of_etcd(given)
+
+
 @pytest.mark.parametrize("layout", ["\ufeff{0}\n", "# Société\r\n{0}\r\n", "\ufeff{0}\ufeff{0}"])
 def test_the_ca_of_a_service_may_have_marks_and_comments(layout: str) -> None:
     assert len(connections.tls_context(layout.format(PEM.strip())).get_ca_certs()) == 1
