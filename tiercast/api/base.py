@@ -328,7 +328,7 @@ class RolloutView(msgspec.Struct, frozen=True):
     """
     scheduled: int | None = None
     """How many reachable servers have stored this revision, and wait only for their maintenance window or for the end
-    of a freeze. An older coordinator does not report the number.
+    of a freeze.
     """
     not_installed: int = 0
     """How many of the servers that are not reachable have never connected. They come last in `absent`."""
@@ -402,7 +402,7 @@ class ServerView(msgspec.Struct, frozen=True):
     id: str = ""
     """The server's id. The field is set only for unassigned (`parked`) and revoked (`expelled`) servers."""
     program: str = ""
-    """The version of the server agent, or an empty string for release 0.1.0, which does not report it."""
+    """The version of the server agent, or an empty string if it is not known."""
     old_workers: Mapping[str, str] = {}
     """The version of each worker process that is older than the server agent."""
     parent: str = ""
@@ -541,7 +541,7 @@ class StatusView(msgspec.Struct, frozen=True):
     """The 50 file systems with the least free space, among those that are nearly full."""
     low_disks_count: int = 0
     problems: tuple[api_problems.OpenProblem, ...] | None = None
-    """The open problems, worst first. At most 1,000 are listed. The field is null for a coordinator before 0.5.0."""
+    """The open problems, worst first. At most 1,000 are listed."""
     problems_count: int = 0
     lacks_source: bool | msgspec.UnsetType = msgspec.UNSET
     """Present if a recovery has left the active revision without its `tiercast/2` source files."""
