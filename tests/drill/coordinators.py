@@ -97,7 +97,7 @@ def _left_behind(chain, files):
     value = uuid.uuid4().hex
 
     def stale():
-        chain.run("kv", "put", "move/value", value)
+        chain.run("kv", "put", "move/value", value, *chain.no_wait)
         paths = (chain.root / name for name in files)
         return [path.name for path in paths if not path.exists() or value not in path.read_text(encoding="utf-8")]
 

@@ -156,7 +156,8 @@ def _revert_key(
     code = exits.Exit.CHANGES if review.detailed_exitcode and not is_same else exits.Exit.OK
     if target.lease and not lease:
         console.message("warning: that value had a TTL or a lease, but the key now does not expire")
-    return kv_published.finish_write(console, key, review.wait, review.form, msgspec.json.decode(answer.body)) or code
+    fields = msgspec.json.decode(answer.body)
+    return kv_published.finish_write(console, key, review.wait, review.form, fields, is_single=True) or code
 
 
 def _warn_of_same_value(console: session.Session, key: str, entries: Sequence[kv.HistoryEntry]) -> None:

@@ -41,8 +41,7 @@ from tiercast_cli.keys import kv_programs, kv_published
     "--acknowledge",
     metavar="FOLDER",
     callback=options.not_empty,
-    help="With --watch, confirm the settings in this folder after each reload. If the template, the check or COMMAND "
-    "fails, reject them, which fails `kv apply` and reverts a staged change.",
+    help="With --watch, report on this folder instead of those that the templates read.",
 )
 @kv_published.local_options
 @options.system
@@ -66,7 +65,8 @@ def render(  # noqa: PLR0913 one for each option
     printed. Several pairs of TEMPLATE and FILE are rendered from one revision, and COMMAND runs once for all of them.
 
     If a key is missing or the template has an error, FILE is kept and the exit code is 3. If the check or COMMAND
-    fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries.
+    fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries. It also confirms
+    or rejects the settings in the folders that it reads, so a write that breaks FILE fails.
     """
     from tiercast_cli.keys.render import renderer, sources  # noqa: PLC0415 only this command needs Jinja
 

@@ -303,7 +303,7 @@ def test_a_watch_that_the_template_no_longer_needs_ends(world, tmp_path):
         for release in ("r1", "r2", "r3"):
             world.client.put("release", release)
             wait_for_text(tmp_path / "out", release)
-        conditions.until(lambda: count_threads() == 3, "only the main thread and two watches remain")
+        conditions.until(lambda: count_threads() == 4, "only the main thread, two watches and one reporter remain")
         world.client.put("r3/port", "8003")
         wait_for_text(tmp_path / "out", "8003")
 
@@ -349,6 +349,24 @@ def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp
         assert apply_port(world, tmp_path, "80 oops", "--auto-revert").code == 5
         assert succeed(world, "kv", "get", "flags/web/port").strip() == "8092"
         assert apply_port(world, tmp_path, "8092", "--wait", "--min-programs", "1").code == 0
+
+
+def test_a_watch_tells_a_stopped_daemon_from_a_wrong_value_without_an_option(world, tmp_path):
+    def put(value, *options):
+        return world.run("kv", "put", "daemon/mode", value, *options)
+
+    world.client.put("daemon/mode", "first")
+    reload = "test ! -e stopped && ! grep -q wrong out && cp out loaded"
+    with watching(tmp_path, '{{ key("daemon/mode") }}', "--", "sh", "-c", reload):
+        assert put("second", "--min-programs", "1").code == 0
+        wrong = put("wrong")
+        assert (wrong.code, "rejected by out" in wrong.stderr) == (5, True), wrong
+        assert (put("third").code, (tmp_path / "loaded").read_text()) == (0, "third")
+        (tmp_path / "stopped").touch()
+        stopped = put("fourth", "--timeout", "5s")
+        assert (stopped.code, "fails with the previous values too" in stopped.stderr) == (6, True), stopped
+        (tmp_path / "stopped").unlink()
+        assert (put("fourth").code, (tmp_path / "loaded").read_text()) == (0, "fourth")
 
 
 def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_path):

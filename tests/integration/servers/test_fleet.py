@@ -156,7 +156,7 @@ def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(flee
     (root / "build" / "version").write_text("release 2")
     fleet.run("artifact put --name shop/2", root / "build")
     assert world.run("secret", "put", "db", given="open sesame").code == 0
-    fleet.run("kv put flags/sale on")
+    fleet.run("kv put flags/sale on --no-wait")
     uses = {
         "command": ["sh", "-c", "cat {artifact:app}/version {secret:db} > seen"],
         "artifacts": {"app": "shop/2"},

@@ -206,7 +206,10 @@ class World:
         wanted = document.edited(self.document, edit)
         document.connect(wanted, self.chain)
         for name in document.secret_names(wanted):
-            if name not in self.secrets and not self.tiercast("secret", "put", name, given="password 0").status:
+            if (
+                name not in self.secrets
+                and not self.tiercast("secret", "put", name, "--no-wait", given="password 0").status
+            ):
                 self.secrets[name] = 0
         words = ("apply", self.write(wanted), "--yes", "--wait", "none", *shlex.split(options))
         return self.request(kind, words, wanted, **how)

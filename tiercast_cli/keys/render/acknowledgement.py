@@ -1,9 +1,10 @@
-"""Decides what `kv render --acknowledge` reports about a folder of settings. The module is pure.
+"""Decides what `kv render --watch` reports about a folder of settings. The module is pure.
 
 Invariants:
 
 - Keys are confirmed only after the files have been rendered from them and the program has been reloaded.
 - The keys that were confirmed last are never rejected, because a failure with them has another cause.
+- A reload that fails with the previous files too is an outage, and rejects nothing.
 """
 
 import collections
@@ -12,6 +13,7 @@ from tiercast.settings import reports
 from tiercast_cli.keys.render import schedule, snapshot
 
 FAILURES = 2  # in a row, because a check or a reload can fail once for a passing cause
+OUTAGE = "the reload command fails with the previous values too"
 
 
 class Acknowledgement:
@@ -26,6 +28,12 @@ class Acknowledgement:
         self._is_switching = False
         """Whether the files have had other keys since the last confirmation."""
         self._failures = collections.defaultdict[schedule.Step, list[schedule.Failure]](list)
+        self._has_outage = False
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether the files have new keys, which have been neither confirmed nor rejected."""
+        return bool(self._written and not self._written.has_same_keys(self._confirmed) and not self.status.rejected)
 
     def on_rendered(
         self,
@@ -40,17 +48,21 @@ class Acknowledgement:
         self._latest = folder
         if outcome is schedule.Outcome.REPLACED:
             self._failures[schedule.Step.RELOAD].clear()
+            self._has_outage = False
         if outcome is not schedule.Outcome.FAILED:
             self._written = folder
             self._is_switching = is_reload_pending and (self._is_switching or not folder.has_same_keys(self._confirmed))
             self._confirmed = self._confirmed if is_reload_pending else folder
         self._note(schedule.Step.RENDER, failure)
 
-    def on_reloaded(self, failure: schedule.Failure | None, *, succeeded: bool) -> None:
+    def on_reloaded(self, failure: schedule.Failure | None, *, succeeded: bool, is_outage: bool = False) -> None:
+        """`is_outage` says that the command has also failed with the files of the last successful reload."""
+        self._has_outage = is_outage
         if succeeded:
             self._confirmed, self._is_switching = self._written, False
+        if succeeded or is_outage:
             self._failures[schedule.Step.RELOAD].clear()
-        self._note(schedule.Step.RELOAD, failure)
+        self._note(schedule.Step.RELOAD, None if is_outage else failure)
 
     def _note(self, step: schedule.Step, failure: schedule.Failure | None) -> None:
         if failure is not None:
@@ -61,7 +73,7 @@ class Acknowledgement:
         in_use = reports.Status(confirmed.revision, len(confirmed.values)) if confirmed else reports.Status()
         if not latest.has_same_keys(confirmed):
             rejection = in_use._replace(keys=len(latest.values), rejected=latest.revision, reason=reason)
-            self.status = rejection if reason else in_use
+            self.status = rejection if reason else in_use._replace(postponed=OUTAGE * self._has_outage)
         elif reason:
             self.status = reports.Status(latest.revision, len(latest.values), callback_error=reason)
         else:  # if a key was added and deleted again, the earlier revision would count as current before the reload

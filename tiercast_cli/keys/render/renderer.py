@@ -30,8 +30,7 @@ from tiercast_core.settings import program_problems
 from tiercast_core.support import syscalls
 
 if TYPE_CHECKING:
-    from tiercast.settings import reports
-    from tiercast_cli.keys.render import acknowledgement
+    from tiercast_cli.keys.render import folder_reports
 
 _Result = TypeVar("_Result")
 FILE = "{file}"
@@ -56,7 +55,7 @@ class Options(msgspec.Struct, frozen=True):
     key_prefix: str = snapshot.USER_KEYS
     is_strict: bool = False
     folder: str = ""
-    """The absolute name of the folder that a watch acknowledges, if there is one."""
+    """The absolute name of the folder that a watch acknowledges instead of those that the templates read."""
 
 
 class CommandError(errors.TiercastError):
@@ -84,8 +83,14 @@ class Renderer:
         self._empty_prefixes: frozenset[str] = frozenset()
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
-        self._folder: snapshot.Folder | None = None
-        """The acknowledged folder as the last rendering has read it."""
+        self._reports: folder_reports.FolderReports | None = None
+        self._folders: dict[str, snapshot.Folder] = {}
+        """The acknowledged folders as the last rendering has read them."""
+        self._texts: list[str] = []
+        """The content that the files should have."""
+        self._loaded_texts: list[str] = []
+        """Their content when the program was last known to have loaded them."""
+        self._may_have_old_files = False
         self._has_replaced = self._was_reload_pending = False
         _check_paths(options.pairs)
         for pair, output in self._outputs:
@@ -117,44 +122,61 @@ class Renderer:
         with contextlib.ExitStack() as stack:
             stack.callback(self._source.stop_watches)
             stack.callback(self._report_problem, "")
-            answer, reporter = self._start_reports(stack) if self._options.folder else (None, None)
+            answers = self._reports = self._start_reports(stack)
             while True:
                 step = plan.next_step(now())
                 if step is schedule.Step.RENDER:
                     outcome = self._attempt(step, self._update_files)
                     self._source.update_watches()
                     plan.on_rendered(now(), outcome := outcome or schedule.Outcome.FAILED)
-                    if answer and self._folder:
-                        is_pending = plan.is_reload_pending
-                        answer.on_rendered(self._folder, outcome, self._blame_keys(step), is_reload_pending=is_pending)
+                    is_pending = plan.is_reload_pending
+                    answers.on_rendered(self._folders, outcome, self._blame_keys(step), is_reload_pending=is_pending)
                     if outcome is schedule.Outcome.REPLACED:
                         continue  # the reload comes before any further change
                 elif step is schedule.Step.RELOAD:
                     succeeded = bool(self._attempt(step, self._reload))
+                    is_outage = not succeeded and answers.is_undecided and self._fails_with_loaded_texts()
                     plan.on_reloaded(now(), succeeded=succeeded)
-                    if answer:
-                        answer.on_reloaded(self._blame_keys(step), succeeded=succeeded)
-                if reporter:
-                    reporter.update()
+                    answers.on_reloaded(self._blame_keys(step), succeeded=succeeded, is_outage=is_outage)
+                if not plan.is_reload_pending:
+                    self._loaded_texts = self._texts
+                answers.update()
                 self._report_problem(self._describe_problem())
                 wait_s = None if plan.due_at == math.inf else max(0.0, plan.due_at - now())
                 if self._source.wait_for_change(wait_s):
                     plan.on_change(now())
 
-    def _start_reports(
-        self, stack: contextlib.ExitStack
-    ) -> tuple["acknowledgement.Acknowledgement", "reports.Reporter"]:
-        """Begin to report under the name of the first file, so that a wait includes the first rendering."""
-        from tiercast.settings import reports  # noqa: PLC0415 as above
-        from tiercast_cli.keys.render import acknowledgement  # noqa: PLC0415 other renderings start sooner without them
+    def _start_reports(self, stack: contextlib.ExitStack) -> "folder_reports.FolderReports":
+        """Begin to report on a named folder at once, so that a wait includes the first rendering."""
+        from tiercast_cli.keys.render import folder_reports  # noqa: PLC0415 a single rendering starts sooner without it
 
-        answer, folder, file = acknowledgement.Acknowledgement(), self._options.folder, self._options.pairs[0].file
-        send = self._source.prepare_reports(f"{folder} {file.absolute()}")
-        reporter = reports.Reporter(self, folder, file.name, send, lambda: answer.status)
+        answers = folder_reports.FolderReports(self._source, self._options.pairs[0].file)
         stack.enter_context(kv_programs.printing_client_log(self._console, "warning: "))
-        stack.callback(reporter.close)
-        reporter.update()
-        return answer, reporter
+        stack.callback(answers.close)
+        if self._options.folder:
+            answers.add(self._options.folder)
+            answers.update()
+        return answers
+
+    def _fails_with_loaded_texts(self) -> bool:
+        """After a failed reload, try the files that the program has last loaded, and then put the new ones back."""
+        has_stream = any(output_file.is_standard_output(pair.file) for pair in self._options.pairs)
+        if has_stream or self._loaded_texts in ([], self._texts) or not self._blame_keys(schedule.Step.RELOAD):
+            return False
+        has_failed, self._may_have_old_files = False, True
+        with contextlib.suppress(errors.TiercastError):  # the next reload reports the error
+            self._restore(self._loaded_texts)
+            has_failed = bool(self._run(self._options.command, None))
+            self._restore(self._texts)
+            self._may_have_old_files = False
+        return has_failed
+
+    def _restore(self, texts: Sequence[str]) -> None:
+        """Give the files a content that has passed the checks before."""
+        for (pair, output), text in zip(self._outputs, texts, strict=True):
+            with _converting_errors(pair), output.stage(text.encode()) as new:
+                if new:
+                    new.install(True)
 
     def _blame_keys(self, step: schedule.Step) -> schedule.Failure | None:
         """Return the failure of a step's last attempt, if the keys may be its cause."""
@@ -205,24 +227,34 @@ class Renderer:
         return f"{wording.listing(files)} {'are' if files[1:] else 'is'} up to date"
 
     def _render(self) -> list[template.Rendered]:
-        self._folder = None
+        self._folders = {}
         texts = [(str(pair.template), _read_template(pair.template)) for pair in self._options.pairs]
 
         def render_all() -> list[template.Rendered]:
             self._source.begin_rendering()
-            self._folder = self._source.read_folder(self._options.folder) if self._options.folder else None
-            environment, prefix = self._console.environment, self._options.key_prefix
-            return [template.render(name, text, self._source, environment, prefix) for name, text in texts]
+            environment, prefix, named = self._console.environment, self._options.key_prefix, self._options.folder
+            self._folders = {named: self._source.read_folder(named)} if named else {}
+            try:
+                results = [template.render(name, text, self._source, environment, prefix) for name, text in texts]
+            except template.TemplateError:  # the keys may be its cause
+                self._read_used_folders()
+                raise
+            self._read_used_folders()
+            return results
 
         for _ in range(_ATTEMPTS - 1):
             with contextlib.suppress(sources.SnapshotExpiredError):
                 return render_all()
         return render_all()
 
+    def _read_used_folders(self) -> None:
+        if self._reports and not self._options.folder:
+            self._folders = self._source.read_used_folders()
+
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
         printed = warnings
-        if self._folder and not self._folder.values:
+        if (named := self._folders.get(self._options.folder)) and not named.values:
             printed += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
         for warning in printed:
             if warning not in self._printed:
@@ -263,6 +295,7 @@ class Renderer:
                 self._has_replaced = True  # the reload is still due if the next file cannot be replaced now
                 if not output_file.is_standard_output(pair.file):
                     self._console.message(f"updated {pair.file}")
+        self._texts = [result.text for result in results]
         has_replaced, self._has_replaced = self._has_replaced, False
         return schedule.Outcome.REPLACED if has_replaced else schedule.Outcome.UNCHANGED
 
@@ -282,6 +315,9 @@ class Renderer:
 
     def _reload(self) -> bool:
         """Finish a replacement of the files. Raises `TiercastError` on failure."""
+        if self._may_have_old_files:
+            self._restore(self._texts)
+            self._may_have_old_files = False
         command = self._options.command
         failure = self._run(command, None) if command else ""
         for pair, output in self._outputs:

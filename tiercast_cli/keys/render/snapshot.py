@@ -68,6 +68,16 @@ def plan_watches(selections: Iterable[Selection], denied: Collection[Selection])
     }
 
 
+def find_folders(selections: Iterable[Selection]) -> set[str]:
+    """Return the outermost folders that contain the selections. A key outside all folders is not a setting."""
+    folders = {one.name.rpartition("/")[0] + "/" for one in selections if one.name.startswith(USER_KEYS)} - {USER_KEYS}
+    outermost: list[str] = []
+    for name in sorted(folders):
+        if not (outermost and name.startswith(outermost[-1])):
+            outermost.append(name)
+    return set(outermost)
+
+
 def affects(events: Iterable[kv.Event], selections: Collection[Selection]) -> bool:
     keys = (event.item.name for event in events)
     return any(selection.contains(key) for key in keys for selection in selections)

@@ -88,6 +88,7 @@ class Source(abc.ABC):
         self._services: dict[str, services.ServiceList] = {}
         self._selections: set[snapshot.Selection] = set()
         self._sites: set[str] = set()
+        self._unreadable: set[str] = set()
         self._watches: dict[Target, _Watch] = {}
         self._outages: dict[Target, str] = {}
         self._inbox: queue.SimpleQueue[_Message] = queue.SimpleQueue()
@@ -106,6 +107,18 @@ class Source(abc.ABC):
         """Read a whole folder of settings, and watch it like the template's own keys."""
         values = self.read_keys(snapshot.Selection(name, prefix=True))
         return self._snapshot.to_folder(values)
+
+    def read_used_folders(self) -> dict[str, snapshot.Folder]:
+        """Read the folders of the keys that this rendering has read, unless only a part of one is readable."""
+        folders = {}
+        for name in sorted(snapshot.find_folders(self._selections) - self._unreadable):
+            try:
+                folders[name] = self.read_folder(name)
+            except errors.TiercastError as error:
+                if api_client.code_of(error) not in key_index.DENIED:
+                    raise
+                self._unreadable.add(name)
+        return folders
 
     def has_keys(self, selection: snapshot.Selection) -> bool:
         try:

@@ -1,4 +1,4 @@
-"""What `kv render --acknowledge` reports after each step of its watch."""
+"""What `kv render --watch` reports after each step of its watch."""
 
 import random
 
@@ -44,6 +44,25 @@ def test_keys_are_confirmed_only_after_the_reload(answer):
     assert answer.status == reports.Status(1, 1)
     answer.on_reloaded(None, succeeded=True)
     assert answer.status == reports.Status(2, 2)
+
+
+def test_a_reload_that_also_fails_with_the_previous_files_rejects_nothing(answer):
+    replace(answer, folder(2, port="81"))
+    for _ in range(3):
+        assert answer.is_undecided
+        answer.on_reloaded(RELOAD, succeeded=False, is_outage=True)
+    assert answer.status == reports.Status(1, 1, postponed=acknowledgement.OUTAGE)
+    fail_reload_twice(answer)
+    assert (answer.status.rejected, answer.is_undecided) == (2, False)
+
+
+def test_a_watch_reports_on_the_outermost_folders_of_its_keys():
+    names = ("/kv/a/b/c", "/kv/a/d", "/kv/a-b/c/d", "/kv/top", "/acks/north/a")
+    selections = [
+        *(snapshot.Selection(name, prefix=False) for name in names),
+        snapshot.Selection("/kv/e/", prefix=True),
+    ]
+    assert snapshot.find_folders(selections) == {"/kv/a/", "/kv/a-b/c/", "/kv/e/"}
 
 
 def test_unchanged_files_confirm_nothing_while_an_earlier_reload_is_pending():
