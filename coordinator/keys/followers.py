@@ -1,6 +1,6 @@
 """Holds the reports of the programs that follow settings, and tells whether anything depends on a write."""
 
-from collections.abc import Iterable
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import anyio
@@ -30,7 +30,7 @@ def collecting_s(ctx: context.RequestContext) -> float:
     return max(0.0, ctx.began_at + COLLECTING_S - ctx.clock.monotonic())
 
 
-def is_followed(ctx: context.RequestContext, written: Iterable[tuple[bytes, bool]]) -> bool | msgspec.UnsetType:
+def is_followed(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool | msgspec.UnsetType:
     """Return the field `is_followed` of a write's response. Each key comes with whether it stands for a prefix."""
     assert ctx.kv is not None, "the leader always has a keyspace"
     table, is_collecting = ctx.component(Reports).table, collecting_s(ctx) > 0
@@ -38,15 +38,24 @@ def is_followed(ctx: context.RequestContext, written: Iterable[tuple[bytes, bool
     if is_collecting:  # a folder has a schema because programs read it
         prefixes += tuple(ctx.kv.owned.prefixes)
     for key, is_prefix in written:
-        if key.startswith(prefixes) or (is_prefix and any(one.startswith(key) for one in prefixes)):
+        is_below = key.startswith(prefixes) or table.has_overflow(key.decode(errors="replace"))
+        if is_below or (is_prefix and any(one.startswith(key) for one in prefixes)):
             return True
-        if table.by_folder and _has_programs(table, key.decode(errors="replace"), is_prefix=is_prefix):
-            return True
-    return msgspec.UNSET if is_collecting else False
+    return any(_find_folders(table, written)) or (msgspec.UNSET if is_collecting else False)
 
 
-def _has_programs(table: reader_table.Table, key: str, *, is_prefix: bool) -> bool:
-    if is_prefix:
-        return bool(table.folders(key)) or table.has_overflow(key)
-    folders = (key[: index + 1] for index, character in enumerate(key) if character == "/")
-    return any(folder in table.by_folder for folder in folders) or table.has_overflow(key)
+def has_clients(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool:
+    """Return whether a client of the coordinator reports on these keys, and is not known to have left."""
+    table, now = ctx.component(Reports).table, ctx.clock.monotonic()
+    return any(
+        not entry.ack.closed and now < entry.silent_at and not (entry.connection and entry.connection.has_ended)
+        for folder in set(_find_folders(table, written))
+        for entry in table.by_folder[folder].values()
+    )
+
+
+def _find_folders(table: reader_table.Table, written: Sequence[tuple[bytes, bool]]) -> Iterator[str]:
+    for key, is_prefix in written if table.by_folder else ():
+        name = key.decode(errors="replace")
+        above = (name[: index + 1] for index, character in enumerate(name) if character == "/")
+        yield from table.folders(name) if is_prefix else filter(table.by_folder.__contains__, above)

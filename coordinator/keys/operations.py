@@ -429,6 +429,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         overriding_sites=overriding_sites or msgspec.UNSET,
         staged_folders=staged_folders or msgspec.UNSET,
         is_followed=followers.is_followed(ctx, written),
+        has_clients=followers.has_clients(ctx, written) or msgspec.UNSET,
     )
 
 

@@ -199,6 +199,8 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a written key is published, or lies in a folder on which programs report. It is absent if that is not
     known, as shortly after a failover.
     """
+    has_clients: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if a client of the coordinator was reporting on a written key at the time of the write."""
 
 
 class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

@@ -109,8 +109,8 @@ def finish_write(  # noqa: PLR0913 every command that writes ends here
     """Print the result of a write, wait for whatever depends on it, and return the exit code.
 
     `fields` are the structured result, with those of `kv.Done` if something was written. `text` replaces the revision
-    as the plain result. `is_single` marks a write of one key or a deletion, which may be ordinary data. A failover must not
-    delay that.
+    as the plain result. `is_single` marks a write of one key or a deletion, which may be ordinary data.
+    A failover must not delay that.
     """
     if text is None:
         text = f"revision {fields['revision']}" if fields["revision"] else ""

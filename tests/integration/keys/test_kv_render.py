@@ -336,7 +336,7 @@ def apply_port(world, folder, port, *options):
 
 
 def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp_path):
-    assert apply_port(world, tmp_path, "8090").code == 0
+    assert apply_port(world, tmp_path, "8090", "--no-wait").code == 0
     template = nginx_template(tmp_path).replace('key("flags/port", 8080) | int', 'key("flags/web/port")')
     options = ("--acknowledge", "flags/web", "--check", "nginx -e stderr -t -c {file} -p .")
     with world.client.lock("flags/web/deploy"), watching(tmp_path, template, *options, "--", "cp", "out", "loaded"):

@@ -75,11 +75,11 @@ def await_programs(
     is_about_programs = reader_text.has_programs(state) or (wait.is_explicit and prefix.endswith("/"))
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
     if not printing.print_structured(console, form, msgspec.json.encode(whole)):
-        lines = [reader_text.summarise(state, written), *reader_text.describe_programs(state, deadline.total_s)]
         rest = state if is_about_programs else reader_text.without_programs(state, delivery)
-        lines = [*lines * is_about_programs, *reader_text.describe_gaps(rest, wait.site)]
-        for line in (*lines, *reader_text.describe_delivery(rest, delivery, deadline.total_s)):
-            (console.say if wait.is_explicit else console.message)(line)
+        programs = reader_text.summarise(state, written), *reader_text.describe_programs(state, deadline.total_s)
+        servers = reader_text.describe_delivery(rest, delivery, deadline.total_s)
+        if text := "\n".join((*programs * is_about_programs, *reader_text.describe_gaps(rest, wait.site), *servers)):
+            (console.say if wait.is_explicit else console.message)(text)
     if state.rejected or state.callback_failed:
         console.message(f"hint: {_advise(console, prefix.rpartition('/')[0] + '/', state, written, wait.remedy)}")
         return exits.Exit.FAILED
@@ -87,6 +87,8 @@ def await_programs(
         return exits.Exit.FAILED
     if _is_incomplete(state) or state.overflow or (delivery is not None and delivery.waiting):
         return exits.Exit.TIMED_OUT
+    had_clients = bool(fields.get("has_clients")) and not (wait.site or state.base)  # they can end at once
+    awaited = awaited or ({"the programs that were reporting": ""} if had_clients else {})
     if not (code := _check_confirmations(console, state, wait, awaited)) and is_about_programs and not state.current:
         console.message("warning: no program has confirmed these settings")
     return code
@@ -129,8 +131,8 @@ def _may_improve(state: readers.Readers, wait: kv_requests.Wait, written: int, w
 def _poll(
     console: session.Session, prefix: str, wait: kv_requests.Wait, written: int, deadline: wait_deadline.Deadline
 ) -> tuple[readers.Readers, dict[str, str]]:
-    """Return the final state or the state at the timeout, and the programs that were awaited, each with its server. An
-    outage only ends the wait if it lasts until the timeout.
+    """Return the final state or the state at the timeout, and the connected programs that were awaited, each with its
+    server. An outage only ends the wait if it lasts until the timeout.
     """
     now = console.clock.monotonic
     began, unlimited, awaited, announced = now(), console.client(), dict[str, str](), 0.0
@@ -152,7 +154,7 @@ def _poll(
             console.sleep(kv_requests.AGAIN_S)
             continue
         deadline.observe(state := answer.as_(readers.Readers), now())
-        awaited |= reader_text.name_awaited(state)
+        awaited |= reader_text.name_awaited(one for one in state.readers if one.server or not one.is_unobserved)
         if _is_incomplete(state):
             if left_s <= poll_s and now() + PAUSE_FIRST_S >= deadline.at:
                 return state, awaited

@@ -3,7 +3,7 @@ same state and reason share a line.
 """
 
 import collections
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -170,9 +170,9 @@ def has_programs(state: readers.Readers) -> bool:
     return any(getattr(state, kind) for kind in readers.STATES if kind != readers.UNKNOWN)
 
 
-def name_awaited(state: readers.Readers) -> dict[str, str]:
+def name_awaited(listed: Iterable[readers.Reader]) -> dict[str, str]:
     """Return the programs that have not answered yet, each with the server whose copy it reads."""
-    waiting = (one for one in state.readers if one.state == readers.WAITING)
+    waiting = (one for one in listed if one.state == readers.WAITING)
     return {wording.escape_line_breaks(f"{one.role or one.program} on {one.host}"): one.server for one in waiting}
 
 
@@ -180,7 +180,7 @@ def announce(state: readers.Readers, left_s: float) -> str:
     """Say what a command waits for, and for how long."""
     awaited = []
     if state.waiting:
-        awaited.append(wording.listing(name_awaited(state), HOSTS) or wording.count(state.waiting, "program"))
+        awaited.append(wording.listing(name_awaited(state.readers), HOSTS) or wording.count(state.waiting, "program"))
     if state.waiting_servers:
         awaited.append(wording.count(len(state.waiting_servers), "server"))
     if state.collecting_s:

@@ -266,6 +266,7 @@ async def test_every_write_reports_a_rejection_without_a_schema_or_an_option(wor
 async def test_a_token_for_one_key_learns_of_a_rejection_and_other_folders_do_not(world):
     await world.ack(1, rejected=1000, keys=1, reason="too high")
     assert (await world.tiercast("kv", "put", "shopping", "1", "-o", "json")).json()["is_followed"] is False
+    assert (await world.tiercast("kv", "del", "shop/a", "--no-wait", "-o", "json")).json()["has_clients"] is True
     lines = b'{"key": "shopping/a", "value": "1"}\n{"key": "shoes/a", "value": "1"}'
     assert (await world.tiercast("kv", "import", "--wait", stdin=lines)).exit == 0
     world.user = await world.account("ci", "kv:shop/port:rw")

@@ -112,6 +112,14 @@ def test_a_wait_fails_if_all_programs_leave_without_confirming_unless_their_serv
     assert (done.exit, "till on b001-a left" in done.stderr) == (code, bool(code))
 
 
+@pytest.mark.parametrize("was_reporting", [True, False])
+def test_a_client_that_has_ended_fails_a_write_only_if_it_was_reporting_at_the_time(cli, was_reporting):
+    states = [listing(till(1, state, server="", is_unobserved=True)) for state in ("waiting", "silent")]
+    written = kv.Done(revision=50, is_followed=True, has_clients=was_reporting)
+    cli.system.answers |= {V.KV_PUT: written, V.KV_READERS: states}
+    assert cli.run("kv", "put", "till/a", "1").exit == (5 if was_reporting else 0)
+
+
 def test_a_put_of_a_published_key_names_an_offline_server_and_keeps_its_output(cli):
     cli.system.answers[V.KV_PUT] = kv.Done(revision=50, is_followed=True)
     cli.system.answers[V.KV_READERS] = listing(till(1, "unknown"), offline_servers=("n2",))
