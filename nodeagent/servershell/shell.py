@@ -344,7 +344,6 @@ class ServerShell:
         self._voters.close()
         await self.driver.close("ServerShell stops")
         await self._failover.votes.close()
-        await self._writes.close()
         await self._heartbeats.save()
 
     async def _maintain_persistent_clock(self) -> None:

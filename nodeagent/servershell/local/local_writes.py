@@ -37,7 +37,6 @@ class LocalWrites:
         self._outboxes: Mapping[bytes, str] = {}
         self._prefix: Callable[[str], bytes] = str.encode
         self.backlog = self._uplink.pending_backlog
-        self.close = self._spool.seal
 
     async def run(self, on_failed_write: Callable[[], None] = lambda: None) -> None:
         """Deliver what programs have written, until the task is cancelled."""

@@ -8,7 +8,7 @@ Invariants:
 - `append` returns only after the entries are on disk.
 - A file is deleted only if receipts have confirmed all of its entries.
 - Delivery is tracked for each run, so files that were copied from another disk are delivered too.
-- The senders' IDs are stored with the entries of the newest file, until `seal` has synced the file of IDs.
+- The senders' IDs are stored with the entries of the newest file, until `_seal` has synced the file of IDs.
 - The entries of at most one file are in memory.
 """
 
@@ -89,10 +89,12 @@ class Log:
         if self._files and self._files[-1].sender_bytes:
             self._ids.restore([entry.sender for entry in self._entries(self._files[-1]) if entry.sender])
             with contextlib.suppress(OSError):  # the entries must be delivered even on a full disk
-                self.seal()
+                self._seal()
 
-    def seal(self) -> None:
-        """End the run, sync the senders' IDs and remove them from the newest file. Raises `OSError` on failure."""
+    def _seal(self) -> None:
+        """End the run, sync the senders' IDs and remove them from the newest file, so that the backlog can be
+        computed from the sizes of the files. Raises `OSError` on failure.
+        """
         self._run = ""
         if not self._files or not (file := self._files[-1]).sender_bytes:
             return
@@ -195,7 +197,7 @@ class Log:
             return []
         if newest is None or newest.size_bytes >= FILE_BYTES or newest.entries >= FILE_ENTRIES:
             run = self._run
-            self.seal()  # if it fails, the next entry begins a new run
+            self._seal()  # if it fails, the next entry begins a new run
             self._run, newest = run, _File(first, first._replace(number=first.number - 1), 0, wall)
         positions = [messages.Position(first.run, entry.number) for entry in entries]
         sent = list(zip(origins, values, positions, strict=False))

@@ -131,14 +131,6 @@ class Spool:
             return write.outcome
         raise write.outcome or _full_error(template)
 
-    async def seal(self) -> None:
-        """Prepare the outboxes for the next server agent, which may be of an earlier release."""
-        for one in self.logs.values():
-            try:
-                await self.run_file_operation(one.seal)
-            except errors.TiercastError as error:
-                _LOG.warning("cannot sync the IDs of the outbox entries", reason=error.message)
-
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         """Call a function in the thread. The caller holds the lock, and is shielded from cancellation."""
 

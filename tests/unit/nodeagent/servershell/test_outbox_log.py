@@ -379,14 +379,15 @@ def test_a_damaged_entry_with_an_id_is_reported_and_its_file_is_kept(machine, br
 
 
 @pytest.mark.anyio
-async def test_a_stopped_agent_leaves_only_records_that_earlier_releases_know(machine, monkeypatch):
+async def test_the_ids_of_senders_do_not_count_towards_the_backlog(machine, monkeypatch):
     monkeypatch.setattr(log, "FILE_ENTRIES", 2)
     stored = spool.Spool(machine.root, machine.clock, machine.random)
     for number in range(3):
         await stored.send(SALES, b"sale", log.SendIdentity(str(number)))
     assert stored.logs[SALES].backlog_after(messages.START).size_bytes == 12
-    await stored.seal()
-    assert [file.stat().st_size / (records.OVERHEAD_BYTES + 4) for file in machine.files()] == [2, 1]
+    stored = spool.Spool(machine.root, machine.clock, machine.random)
+    await stored.load()
+    assert stored.logs[SALES].backlog_after(messages.START).size_bytes == 12
     assert (await stored.send(SALES, b"sale", log.SendIdentity("2"))).is_repeated
     await stored.send(SALES, b"later", log.SendIdentity("3"))
     assert undelivered(machine.open()) == [b"sale"] * 3 + [b"later"]
