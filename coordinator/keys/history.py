@@ -152,6 +152,20 @@ async def read_past(ctx: context.RequestContext, caller: context.Caller, request
     )
 
 
+async def read_folder_at(ctx: context.RequestContext, prefix: bytes, revision: int) -> tuple[port.KeyValue, ...] | None:
+    """Return the keys that a folder had at a revision, or None unless its history shows all of them."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    await _catch_up(ctx.kv)
+    moment = history_rewind.Moment(ctx.kv.history, (prefix, commands.prefix_end(prefix)), revision, None)
+    changed = {entry.key: entry for entry in moment.differences() if entry.key.startswith(prefix)}
+    if moment.describe_obstacle() or any(entry.type is key_history.Type.GAP for entry in changed.values()):
+        return None
+    current = await ctx.store.scan(prefix, revision=ctx.kv.usage.revision)
+    puts = (entry for entry in changed.values() if entry.type is key_history.Type.PUT)
+    earlier = (port.KeyValue(one.key, one.value or b"", 0, one.revision, 0, lease=one.lease) for one in puts)
+    return (*(item for item in current.items if item.key not in changed), *earlier)
+
+
 def _record_type(key: bytes) -> str:
     """Return the type of the entries for a record of an owned folder, or an empty text for a user's key."""
     return next((name for kind, name in _RECORD_TYPES.items() if key.startswith(kind)), "")

@@ -37,7 +37,7 @@ from coordinator.request import authentication, context, controllers, freshness,
 from coordinator.secrets import upkeep
 from coordinator.servers import enroll, public_keys, rotate_keys, ws_certificate
 from coordinator.servers.members import finish
-from coordinator.settings import site_controller
+from coordinator.settings import kept_values, site_controller
 from coordinator.settings.staged import controller as staged_controller
 from coordinator.state import leadership
 from coordinator.status import last_seen, machines
@@ -245,6 +245,7 @@ class Mic:
             tasks.start_soon(self._track_quota)
             tasks.start_soon(lease_upkeep.run, self.ctx)
             tasks.start_soon(key_history.store_continuously, self.ctx)
+            tasks.start_soon(kept_values.copy_continuously, self.ctx)
             tasks.start_soon(self._step_down_after_move)
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)

@@ -16,7 +16,7 @@ import msgspec
 from coordinator.keys import followers, operations
 from coordinator.keyspace import key_access
 from coordinator.request import authentication, context, permissions
-from coordinator.settings import secret_reports, server_readers, site_readers
+from coordinator.settings import rejections, secret_reports, server_readers, site_readers
 from coordinator.state import keys, token_table
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
@@ -91,6 +91,7 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
     if ack.role:  # only an agent can check the role
         ack = msgspec.structs.replace(ack, role="")
     key = reports.table.report(caller.name, secret_reports.check(caller.person, ack), now, connection)
+    ctx.component(rejections.Rejections).note(caller.name, ack, now)
     for answered, pending in reports.waits.items():
         if key in pending:
             entry = reports.table.by_folder.get(ack.prefix, {}).get(key)

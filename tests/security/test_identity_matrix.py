@@ -102,6 +102,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.KV_ABORT: Who(O, False, True),
     Verb.KV_ACK: Who(V, False, None),
     Verb.KV_READERS: Who(V, False, None),
+    Verb.KV_KEPT: Who(V, False, None),
     Verb.KV_SEARCH: Who(V, False, None),
     Verb.STORE: Who(V, True, False),
     Verb.KV_WATCH: Who(V, False, None),

@@ -97,6 +97,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/kv/abort"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/kv/ack"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/readers"): Permission.VIEWER,
+    ("POST", "/api/admin/v1/kv/kept"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/search"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/store"): Permission.VIEWER,
     ("GET", "/api/admin/v1/kv/delivery"): Permission.VIEWER,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tiercast.api import base, browsing, kv, readers, site_values, staged_changes
+from tiercast.api import base, browsing, kept_values, kv, readers, site_values, staged_changes
 
 ITEM = kv.Item(key="/kv/app/leader", value="n1", create_revision=41, mod_revision=42, version=2, lease=7)
 LEASE = kv.Lease(lease=7, ttl_s=10.0, left_s=8.5, holder="admin")
@@ -20,6 +20,7 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_ABORT: staged_changes.Found(),
     base.Verb.KV_ACK: readers.Acked(),
     base.Verb.KV_READERS: readers.Readers(revision=1),
+    base.Verb.KV_KEPT: kept_values.Kept(),
     base.Verb.KV_SEARCH: browsing.Found(keys=(ITEM.key,), total=1),
     base.Verb.STORE: browsing.StoreView(
         backend="raft",

@@ -74,6 +74,7 @@ class Verb(enum.StrEnum):
     KV_ABORT = "kv.abort"
     KV_ACK = "kv.ack"
     KV_READERS = "kv.readers"
+    KV_KEPT = "kv.kept"
     ENROLL = "servers.enroll"
     LINE_CREATE = "join.create"
     LINES = "join.list"

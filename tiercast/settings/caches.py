@@ -56,7 +56,7 @@ class Caches:
         )
 
     def save(self, contents: Contents, *, is_untried: bool = False) -> None:
-        """Values that no program has tried never replace good ones, and are saved beside them."""
+        """Values that no program has tried never replace good ones, and are saved separately."""
         good, secrets = contents.good, contents.good.secrets
         fields = (self._source.prefix, good.revision, good.keys, contents.is_provisional, contents.previous)
         recent = tuple(cache_file.Unproven(one.keys, one.revision) for one in contents.recent)

@@ -9,6 +9,7 @@ import threading
 from typing import TypeVar
 
 from tiercast.api import readers
+from tiercast.connection.portable import runtimes
 from tiercast.settings import caches, live, models, reports, sources
 
 _M = TypeVar("_M")
@@ -41,6 +42,11 @@ class DeferredSettings(live.Settings[_M]):
     def latest(self) -> live.Converted[_M]:
         """The latest snapshot that the converter has accepted. It is from the cache if no other has been read yet."""
         return self._read_state()
+
+    def read_kept(self, replica_set: str) -> live.Converted[_M] | None:
+        """Return the settings that the program's replicas keep instead of `latest`. An outage causes no delay."""
+        kept = None if self.error else runtimes.run(self._read_kept(runtimes.BLOCKING, replica_set))
+        return None if _are_equal(kept, self.latest) else kept
 
     def convert(self, snapshot: sources.Snapshot) -> live.Converted[_M] | None:
         """Return the settings of any snapshot, or None if it is invalid."""

@@ -115,9 +115,9 @@ class Settings(closable.Closable, Generic[_M]):
         self._rejection: Rejection | None = None
         self._warnings: dict[str, object] = {}
         self._on_change: Callable[[_M], object] | None = None
-        name, send = program or reports.program_name(), source.send_report
+        self._program, send = program or reports.program_name(), source.send_report
         self._process = ownership.PerProcess(
-            lambda: _Process(reports.Reporter(client, self.prefix, name, send, self._get_status))
+            lambda: _Process(reports.Reporter(client, self.prefix, self._program, send, self._get_status))
         )
         self._is_running = False
         super().__init__(client)
@@ -151,7 +151,7 @@ class Settings(closable.Closable, Generic[_M]):
 
     async def begin(self, runtime: runtimes.Runtime, on_change: Callable[[_M], object] | None = None) -> None:
         """Read the first settings through a runtime, and start to follow them. Raises `TiercastError` if neither the
-        store nor the cache has valid settings, or if the store rejects the request.
+        store, a replica nor the cache has valid settings, or if the store rejects the request.
         """
         if inspect.iscoroutinefunction(on_change):
             raise errors.UsageError("on_change must be a plain function", hint="an `async def` needs `tiercast.aio`")
@@ -176,13 +176,29 @@ class Settings(closable.Closable, Generic[_M]):
             await self._read(runtime)
         except errors.TiercastError as error:
             is_invalid = isinstance(error, models.InvalidSettingsError)
-            if is_invalid and not self._caches_for_outages:
+            kept = await self._read_kept(runtime) if is_invalid else None
+            if kept is not None:
+                self._on_valid(kept)
+                self._state = kept
+            elif is_invalid and not self._caches_for_outages:
                 await self._load_cache(runtime)
             if self._state is None or not (is_invalid or transport.is_temporary(error)):
                 raise
-            origin = self._caches.loaded_from
+            origin = self._caches.loaded_from if kept is None else "its replicas"
             self._log_error(error, f"starting with the settings of revision {self.revision} from {origin}")
             self._on_current(self._state)
+
+    async def _read_kept(self, runtime: runtimes.Runtime, replica_set: str = "") -> Converted[_M] | None:
+        """Return the settings with which the replicas of this program run, if they are known and valid."""
+        try:
+            snapshot = await self._source.read_kept(runtimes.Limited(runtime, READ_S), self._program, replica_set)
+            return None if snapshot is None else self._to_converted(snapshot)
+        except (models.InvalidSettingsError, runtimes.Interrupted):
+            return None
+        except errors.TiercastError as error:
+            level = logging.DEBUG if self._rejection is None else logging.WARNING
+            _LOG.log(level, "cannot ask for the settings that the replicas keep in %s: %s", self.prefix, error.message)
+            return None
 
     def _resume_after_fork(self) -> None:
         """Follow the keys in a child that may never read `current`, because it is idle or waits for its callback."""

@@ -251,6 +251,11 @@ def program_name() -> str:
     return module or (script if script and not script.startswith("-") else "python")
 
 
+def identify(program: str) -> dict[str, object]:
+    """Return the fields by which the reports name this process."""
+    return {"program": _fit(program), "host": _fit(socket.gethostname()), "pid": os.getpid()}
+
+
 def after_last_reports(client: object, action: Callable[[], None]) -> None:
     """Call `action` at once or, while a closed client's last reports need its connections, later in a thread."""
 

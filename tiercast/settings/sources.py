@@ -15,7 +15,7 @@ from typing import Literal
 import msgspec
 
 from tiercast import errors, items, transactions, transport, watches
-from tiercast.api import kv, secrets
+from tiercast.api import kept_values, kv, secrets
 from tiercast.common import key_names, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket
 from tiercast.connection.portable import agent, exceptions, runtimes
@@ -122,6 +122,13 @@ class Store:
         keys = _apply(self.prefix, {}, (kv.Event(type="put", item=item) for item in found.items))
         return await self._add_secrets(api, keys, found.revision)
 
+    async def read_kept(self, runtime: runtimes.Runtime, program: str, replica_set: str = "") -> Snapshot | None:
+        """Return the keys with which the program's replicas run, if any, with the secrets of the last read."""
+        query = {"prefix": self.prefix, "replica_set": replica_set, **reports.identify(program)}
+        ask = api_client.post(f"{key_requests.KV}/kept", msgspec.json.encode(query), "")
+        found = (await self._get_api().on(runtime).once().send(ask)).as_(kept_values.Kept)
+        return _to_snapshot(self.prefix, found, self._known)
+
     async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:
         return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
 
@@ -178,6 +185,12 @@ class Published:
     async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Snapshot:  # noqa: ARG002 the agent is local
         with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
             return await self._start_watch(runtime, watch)
+
+    async def read_kept(self, runtime: runtimes.Runtime, program: str, replica_set: str = "") -> Snapshot | None:  # noqa: ARG002 as in `Store`
+        with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as exchange:
+            await exchange.send({"get": "kept", "key": self.prefix, "like": reports.identify(program)["program"]})
+            found = msgspec.json.decode(await exchange.line(), type=kept_values.Kept)
+        return _to_snapshot(self.prefix, found, Secrets())
 
     async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 as in `Store`
         return Secrets()
@@ -239,6 +252,11 @@ def _absolute_folder(prefix: str) -> str:
     if not prefix:
         raise errors.UsageError("the prefix is empty", hint="name a folder of keys, such as shop/")
     return key_names.absolute(prefix.removesuffix("/") + "/")
+
+
+def _to_snapshot(prefix: str, kept: kept_values.Kept, known: Secrets) -> Snapshot | None:
+    keys = _apply(prefix, {}, (kv.Event(type="put", item=items.with_name(item)) for item in kept.items))
+    return Snapshot(keys, kept.revision, known) if kept.revision else None
 
 
 def _apply(prefix: str, old: Texts, events: Iterable[kv.Event]) -> Texts:

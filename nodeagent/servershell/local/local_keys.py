@@ -12,9 +12,10 @@ import anyio.to_thread
 import msgspec
 
 from nodeagent.servershell import core
+from nodeagent.servershell.local import kept_keys
 from nodeagent.supervision import default_user
 from tiercast import errors
-from tiercast.api import kv
+from tiercast.api import kept_values, kv, readers
 from tiercast.common import key_names, limits, settings, wording
 from tiercast_core.document import expansion, published_keys, references, topology
 from tiercast_core.hop import driver
@@ -52,6 +53,7 @@ class Reader:
     def __init__(self, copy: replica.Replica, published: Callable[[], tuple[bytes, ...]]) -> None:
         self._copy = copy
         self._published = published
+        self._kept = kept_keys.KeptKeys(lambda key: copy.entries(copy.index_range(key, key + _AFTER_EVERY_KEY)))
 
     @property
     def withdrawals(self) -> tuple[messages.Withdrawal, ...]:
@@ -83,6 +85,16 @@ class Reader:
         return kv.LocalKeys(
             generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
         )
+
+    def note_report(self, uid: int, pid: int, ack: readers.Ack) -> None:
+        self._kept.note(uid, pid, ack, self._copy.clock.monotonic())
+
+    def read_kept(self, uid: int, pid: int, folder: str, program: str, allowed: tuple[bytes, ...]) -> kept_values.Kept:
+        """Return the keys that the user's other processes of a program keep, if the user may still read them."""
+        record = self._kept.find(uid, pid, prefix := key_names.absolute(folder), program, self._copy.clock.monotonic())
+        if record is None or not all(map(prefix.encode().startswith, (allowed, self._published()))):
+            return kept_values.Kept()
+        return kept_values.Kept(revision=record.revision, items=tuple(map(to_item, record.entries)))
 
     async def watch(self, selection: Selection) -> AsyncGenerator[kv.LocalChanges]:
         """Yield the selected keys, and then their changes. Raises `UsageError` if they are not published to this

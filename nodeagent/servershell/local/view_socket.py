@@ -63,7 +63,7 @@ ServiceSource = Callable[[str], AsyncGenerator[service_messages.ServiceList, Non
 class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A local program's request on the socket. Exactly one of `get`, `watch`, `write` and `ack` is set."""
 
-    get: Literal[What, "keys", "services", "names", "freeze"] | None = None
+    get: Literal[What, "keys", "services", "names", "freeze", "kept"] | None = None
     watch: Literal[What, "keys", "services"] | None = None
     key: str = ""
     prefix: bool = False
@@ -85,7 +85,9 @@ class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Instead of `value` and `id`, the values of several outbox entries by their IDs. The response is a list."""
 
     like: str = ""
-    """The role template whose services are requested. If it is empty, all services are listed."""
+    """The role template whose services are requested. If it is empty, all services are listed. For `kept`, it is
+    the name of a program.
+    """
     ack: readers.Ack | None = None
 
 
@@ -204,6 +206,9 @@ class LocalViewServer:
             request = await _read_request(stream, beginning)
         if request.ack is not None:
             await _send(stream, await self._record(request.ack, local_readers.Sender(pid, uid, is_owner)))
+        elif request.get == "kept" and self._keys is not None:
+            allowed = (b"",) if is_owner else self._keys.granted_prefixes(uid)
+            await _send(stream, self._keys.reader.read_kept(uid, pid, request.key, request.like, allowed))
         else:
             await self._answer_read(stream, request, None if is_owner else uid)
 
@@ -211,6 +216,7 @@ class LocalViewServer:
         if self._reports is None or self._keys is None:
             raise errors.UsageError("this socket does not accept acknowledgements")
         self._reports.record(ack, sender, (b"",) if sender.is_owner else self._keys.granted_prefixes(sender.uid))
+        self._keys.reader.note_report(sender.uid, sender.pid, ack)
         if ack.role and sender.is_owner and self.answer_turn is not None:
             return await self.answer_turn(ack)
         return readers.Acked()
@@ -218,7 +224,7 @@ class LocalViewServer:
     async def _answer_read(self, stream: anyio.abc.SocketStream, request: LocalRequest, uid: int | None) -> None:
         subject = request.get or request.watch
         assert subject is not None, "the request must have exactly one of `get` and `watch`"
-        if subject == "keys":
+        if subject == "keys" or subject == "kept":  # noqa: PLR1714 a set would not narrow the type
             await self._answer_keys(stream, request, uid)
             return
         if subject == "services":

@@ -296,6 +296,16 @@ def test_after_a_power_cut_a_service_returns_to_the_values_that_it_ran_last(till
     assert read_lines(till.start("--cache", "cache", program=LOGIN), 3) == ["wrong", "wrong", "cheaper"]
 
 
+def test_a_new_replica_without_a_cache_returns_to_the_values_that_the_others_keep(till):
+    good = till.put("good")
+    till.start(program=LOGIN)
+    till.await_report(state="current")
+    till.put("wrong")
+    till.await_report(state="rejected", revision=good)
+    assert read_lines(till.start(program=LOGIN), 3) == ["wrong", "wrong", "good"]
+    conditions.until(lambda: [(one["state"], one["revision"]) for one in till.listed()] == [("rejected", good)] * 2)
+
+
 def test_a_batch_job_that_fails_is_not_repeated_with_earlier_values(till):
     for url, code in (("one", 0), ("two", 1), ("three", 1)):
         till.put(url)
@@ -304,7 +314,7 @@ def test_a_batch_job_that_fails_is_not_repeated_with_earlier_values(till):
 
 
 @pytest.mark.parametrize("has_secrets", [False, True])
-def test_a_one_off_command_keeps_the_good_values_and_saves_its_own_beside_them(till, has_secrets):
+def test_a_one_off_command_keeps_the_good_values_and_saves_its_own_separately(till, has_secrets):
     options = ("--secrets", till.folder, "--secret-cache", "cache") if has_secrets else ("--cache", "cache")
 
     def run(mode=(), **variables):

@@ -6,6 +6,7 @@ import dataclasses
 import os
 import queue
 import subprocess
+import sys
 import time
 import types
 
@@ -174,6 +175,22 @@ def test_a_roles_program_starts_with_its_last_valid_settings_only_if_the_keys_ar
         with pytest.raises(tiercast.UnreachableError):
             tiercast.Local().settings("shop/", Shop)
     monkeypatch.setenv("TIERCAST_SETTINGS_CACHE", "")
+    with pytest.raises(tiercast.InvalidSettingsError):
+        local.settings("shop/", Shop)
+
+
+def test_a_new_worker_starts_with_the_settings_that_its_predecessor_has_kept(agent, local, monkeypatch):
+    monkeypatch.setattr(reports, "program_name", lambda: "python")
+    good = agent.publish(10)
+    model = "dataclasses.make_dataclass('Shop', [('price', int), ('tax', dict)])"
+    worker = f"import dataclasses, sys, tiercast; tiercast.Local().settings('shop/', {model}); sys.stdin.read()"
+    with subprocess.Popen([sys.executable, "-c", worker], stdin=subprocess.PIPE):
+        agent.await_ack(revision=good)
+        agent.await_ack(rejected=(bad := agent.publish("many")))
+    with local.settings("shop/", Shop) as settings:
+        assert (settings.current.price, type(settings.error)) == (10, tiercast.InvalidSettingsError)
+        agent.await_ack(revision=good, rejected=bad, pid=os.getpid())
+    monkeypatch.setattr(reports, "program_name", lambda: "another")
     with pytest.raises(tiercast.InvalidSettingsError):
         local.settings("shop/", Shop)
 

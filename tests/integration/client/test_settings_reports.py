@@ -132,6 +132,20 @@ def test_a_failed_start_and_a_start_from_the_cache_are_rejections(system, client
     assert (one["revision"], one["rejected"] >= bad) == (0, True)
 
 
+def test_a_new_process_starts_with_the_settings_that_its_replica_keeps(system, client, folder, monkeypatch):
+    client.put(f"{folder}size", "1")
+    with client.settings(folder, Pool):
+        await_states(system, folder, "current")
+        monkeypatch.setattr(reports.socket, "gethostname", lambda: "another host")
+        client.put(f"{folder}size", "many")
+        with client.settings(folder, Pool) as new:
+            assert (new.current, type(new.error)) == (Pool(1), tiercast.InvalidSettingsError)
+            await_states(system, folder, "rejected", "rejected")
+            client.put(f"{folder}size", "2")
+            await_states(system, folder, "current", "current")
+            assert (new.current, new.error) == (Pool(2), None)
+
+
 def test_a_change_is_acknowledged_after_its_callback(system, client, folder):
     entered, gate = threading.Event(), threading.Event()
     client.put(f"{folder}size", "1")

@@ -19,7 +19,7 @@ from tests.released.everyday import sequences
 PROGRAM = pathlib.Path(__file__).with_name("program.py")
 SETTLE_S = 60.0
 ANY_STATE = (0, 5, 6, 7)
-_READERS = (PROGRAM.stem, "batch", "service")
+_READERS = (PROGRAM.stem, "newcomer", "batch", "service")
 VOLATILE = ("revision", "_s", "time", "pid", "id", "host", "started", "ended", "updated", "created", "digest", "at")
 PROSE = ("message", "reason", "hint", "detail", "postponed", "waits_for", "request")
 _VARIABLES = "env | grep ^SHOP_ | sort"

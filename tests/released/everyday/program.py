@@ -1,4 +1,5 @@
-"""`program.py FOLDER MODEL [--cache] [--on-change]` follows a folder, and prints its settings for each input line.
+"""`program.py FOLDER MODEL [--cache] [--on-change] [--without-replicas]` follows a folder, and prints its settings for
+each input line.
 
 The program imports nothing from `tests`, because it also runs with the client of the previous release.
 """
@@ -84,6 +85,8 @@ def describe(values):
 
 def main(folder, model, *flags):
     calls, options = [], {"secrets": folder}
+    if "--without-replicas" in flags:  # only the new version could take their values, and would differ from then on
+        sys.argv[0] = "newcomer"
     if "--cache" in flags:
         options["cache"] = pathlib.Path(f"{model}.cache")
     if "--on-change" in flags:

@@ -80,8 +80,8 @@ class _Team:
         value = f"secret {next(self._ports)}" if verb == "put" else ""
         return Step("change_secret", ("secret", verb, FOLDER + name, "--yes"), value)
 
-    def _start_program(self) -> Step:
-        return Step("start_program", (self._rng.choice(MODELS), *self._some("--cache", "--on-change")))
+    def _start_program(self, *flags: str) -> Step:
+        return Step("start_program", (self._rng.choice(MODELS), *self._some("--cache", "--on-change"), *flags))
 
     def _run_batch(self, code: int, *options: str) -> Step:
         return Step("run_batch", (str(code), self._rng.choice(("0", "1.5")), *options))
@@ -106,7 +106,7 @@ class _Team:
 
     def correct_a_wrong_value(self) -> Iterator[Step]:
         yield self._apply(*self._some("--wait"), port=TAKEN_PORT)
-        yield self._rng.choice((self._start_program(), self._run_batch(0, "--restart")))
+        yield self._rng.choice((self._start_program("--without-replicas"), self._run_batch(0, "--restart")))
         yield self._apply("--prune", "--wait")
 
     def remove_a_secret(self) -> Iterator[Step]:
@@ -136,9 +136,9 @@ class _Team:
     def run_a_service(self) -> Iterator[Step]:
         yield self._apply("--prune")
         options = self._some("--cache service.cache", f"--secrets {FOLDER}", "--separator __")
-        yield Step("start_service", (*options, *self._some("--ready ./is-ready")))
+        yield Step("start_service", (*options, *(check := self._some("--ready ./is-ready"))))
         yield self._apply("--prune", "--wait")
-        if self._rng.random() < 0.5:
+        if self._rng.random() < 0.5 and check:  # without a check, the previous release ends with the service
             yield self._apply("--prune", "--wait", port=TAKEN_PORT)
             yield self._apply("--prune", "--wait")
         yield Step("stop_service", ())

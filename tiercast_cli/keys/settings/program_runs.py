@@ -64,9 +64,10 @@ class Runner:
     ) -> None:
         self._console, self._words, self._settings, self._options = console, words, settings, options
         self._values = program_values.Keeper(console, settings)
-        self._fallback = self._values.load_fallback(options.ready_timeout_s, has_check=bool(options.ready))
+        kept = settings.read_kept(turns.name if turns else "")
+        self._fallback = self._values.load_fallback(kept, options.ready_timeout_s, has_check=bool(options.ready))
         self._latest: program_values.Values | None = None
-        self._is_service = settings.loaded is not None and settings.loaded.is_service
+        self._is_service = kept is not None or (settings.loaded is not None and settings.loaded.is_service)
         """Whether the program is known to keep running, unlike a batch job, which must not run twice."""
         self._has_ended = False
         self._turns = turns

@@ -48,7 +48,7 @@ class Turns(Generic[settings_turns.V]):
     def __init__(self, console: session.Session, api: transport.Transport, name: str, words: Sequence[str]) -> None:
         """Without the `name` of a set, the replicas are those that run the same program."""
         self._console, self._api = console, api
-        self._name = name or name_program(words).encode(errors="replace").decode()[: limits.NAME_CHARACTERS]
+        self.name = name or name_program(words).encode(errors="replace").decode()[: limits.NAME_CHARACTERS]
         self._command = "" if name else _digest_command(words)
         self._has_warned = False
         self._lock = threading.Lock()
@@ -69,7 +69,7 @@ class Turns(Generic[settings_turns.V]):
 
     def attach(self, fallback: settings_fallback.Fallback[settings_turns.V], reporter: reports.Reporter) -> None:
         reporter.needs_response = True
-        self._taker, self._reporter = settings_turns.TurnTaker(fallback, self._name, self._command), reporter
+        self._taker, self._reporter = settings_turns.TurnTaker(fallback, self.name, self._command), reporter
 
     def observe(self, *, is_serving: bool, is_due: bool = False, is_down: bool = False) -> bool:
         """Report any change, ask for a turn if a restart `is_due`, and return whether that restart must begin now."""
@@ -101,7 +101,7 @@ class Turns(Generic[settings_turns.V]):
 
     def send(self, ack: readers.Ack) -> float:
         with self._lock:
-            turn = self._taker.describe(time.monotonic()) if self._taker else readers.Turn(name=self._name)
+            turn = self._taker.describe(time.monotonic()) if self._taker else readers.Turn(name=self.name)
         try:
             acked = reports.post_ack(self._api, msgspec.structs.replace(ack, turn=turn))
         except errors.TiercastError as error:

@@ -46,13 +46,18 @@ class Keeper:
         digest = settings_turns.compute_digest(converted.snapshot.keys, converted.snapshot.secrets.state)
         return Values(build_environment(self._console, converted.settings), converted, digest)
 
-    def load_fallback(self, ready_timeout_s: float, *, has_check: bool) -> settings_fallback.Fallback[Values]:
-        """Without a readiness check, an empty cache takes the first values immediately."""
-        loaded = self._settings.loaded
-        if loaded is None or (saved := self._convert(loaded.good)) is None:
-            loaded = caches.Contents(self._settings.latest.snapshot, is_provisional=True)
-            saved = None if has_check else self.build(self._settings.latest)
-        recent = [values for snapshot in loaded.recent if (values := self._convert(snapshot))]
+    def load_fallback(
+        self, kept: live.Converted[dict[str, str]] | None, ready_timeout_s: float, *, has_check: bool
+    ) -> settings_fallback.Fallback[Values]:
+        """The values that the replicas have `kept` are the first fallback, and replace unproven ones. Without them and
+        without a readiness check, an empty cache takes the first values immediately.
+        """
+        loaded, first = self._settings.loaded, kept or self._settings.latest
+        if loaded is None or (kept and loaded.is_provisional) or (saved := self._convert(loaded.good)) is None:
+            loaded = caches.Contents(first.snapshot, is_provisional=True)
+            saved = None if has_check and kept is None else self.build(first)
+        snapshots = (kept.snapshot, *loaded.recent) if kept else loaded.recent
+        recent = [values for snapshot in snapshots if (values := self._convert(snapshot))]
         fallback = settings_fallback.Fallback(
             saved, ready_timeout_s, is_saved_stable=not loaded.is_provisional, recent=recent, combine=self._combine
         )
