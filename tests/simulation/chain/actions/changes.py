@@ -127,7 +127,7 @@ def abort(world):
 def request_abort(world, *options):
     """Abort the current release. If its rollout is done, name its revision, as the error suggests."""
     result = world.request("abort", ("rollout", "abort", *options))
-    if done := re.search(r"the rollout of revision (\d+) is done, so the abort must name it", result.errors):
+    if done := re.search(r"(?s)is done, so the abort must name it.*?--revision (\d+)", result.errors):
         return world.request("abort", ("rollout", "abort", *options, "--revision", done[1]))
     return result
 
