@@ -86,8 +86,11 @@ async def _check_sites(
     def describe() -> kv.Checked:
         if not outcome.rejections and outcome.most_table_bytes > limits.KV_SITE_TABLE_BYTES:
             site_changes.table_writes(folder, outcome.table, outcome.next_table)  # a dry run must fail at the limit too
-        authors = edits.find_overwritten(history, caller.name, outcome.before.sections, outcome.after.sections)
-        return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effects.describe(outcome, authors))
+        stored, wanted = outcome.before.sections, outcome.after.sections
+        authors = edits.find_overwritten(history, caller.name, stored, wanted)
+        undone = tuple(edits.find_undone(history, authors, stored, wanted))
+        effect = msgspec.structs.replace(effects.describe(outcome, authors), undone=undone or msgspec.UNSET)
+        return kv.Checked(problems=tuple(effects.rejections(outcome)), sites=effect)
 
     return await long_work.run(describe), outcome
 

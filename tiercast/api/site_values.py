@@ -97,6 +97,14 @@ class Loss(msgspec.Struct, frozen=True, kw_only=True):
     sites: tuple[str, ...] = ()
 
 
+class UndoneValue(msgspec.Struct, frozen=True, kw_only=True):
+    """A name in a section that would return to a state from before another account changed it."""
+
+    section: str
+    name: str
+    author: str
+
+
 class Effect(msgspec.Struct, frozen=True, kw_only=True):
     """What a change of a folder would do at the sites."""
 
@@ -114,6 +122,8 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
     is_published: bool = True
     losses: tuple[Loss, ...] | None = None
     """All losses after the change."""
+    undone: tuple[UndoneValue, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The changes of other accounts that the new sections would undo, if there are any."""
 
 
 class ReadSites(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

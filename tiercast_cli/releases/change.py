@@ -112,8 +112,8 @@ class ChangeSubmitter:
         choice, planned = self._choice, self._planned
         if planned is None and choice.edits_active:
             planned = self._plan(named, rollout_options.extract_from_request(request))
-        was_asked = not (choice.yes or choice.dry_run)
-        is_agreed = planned and planned.overwrites and (was_asked or not choice.unconfirmed_overwrites(planned))
+        is_interactive = not (choice.yes or choice.dry_run)
+        is_agreed = planned and planned.overwrites and (is_interactive or not choice.unconfirmed_overwrites(planned))
         return request | {"overwrite": True} if choice.overwrite or is_agreed else request
 
     def send(self, path: str, request: dict[str, Any], named: sources.DocumentRef) -> api_client.Answer:

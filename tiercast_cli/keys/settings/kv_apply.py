@@ -11,9 +11,8 @@ import click
 import msgspec
 
 from tiercast import errors
-from tiercast.api import base, kv, site_values
+from tiercast.api import kv, site_values
 from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
-from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import options, session
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys import kv_requests
@@ -21,6 +20,7 @@ from tiercast_cli.keys.settings import (
     kv_changes,
     kv_checks,
     kv_file,
+    kv_overwrites,
     kv_schema_file,
     kv_schemas,
     kv_sites_file,
@@ -60,6 +60,11 @@ class _Input(NamedTuple):
     multiple=True,
     help="Give some sites other values, which this file lists by `label:` and `site:`. The option can be repeated. The "
     "files replace all stored sections, and without the option, those stay.",
+)
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Allow the files to undo the changes of other accounts. --yes does not confirm that.",
 )
 @kv_changes.review_options
 def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, `sites` and the fields of `Review`
@@ -103,8 +108,7 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
         raise kv_checks.SchemaError(error.message, hint=f"{error.hint}; {_USE_TAGS}") from None
     if text and plan.schemas.change:
         plan.notes += [f"note: {note}" for note in preparation.prepare(msgspec.json.decode(text)).notes]
-    with contextlib.suppress(errors.TiercastError):  # the difference is right without them
-        plan.authors = _read_authors(console, folder, plan.changes)
+    kv_overwrites.add_to_plan(console, plan)
     return kv_changes.review_and_write(console, plan, make_plan, kv_changes.Review(**given))
 
 
@@ -164,6 +168,7 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     _check_names(folder, desired, usage)
     changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
+    plan.kept_revisions = {item.mod_revision for key, item in stored.items.items() if desired.get(key) == item.data}
     others = {key: item for key, item in stored.items.items() if key not in desired}
     others = without_transient(others, usage, plan.notes)
     folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
@@ -214,26 +219,6 @@ def _read_schemas(console: session.Session, folder: str, change: kv.SchemaChange
     if change.text is None and schemas.own_text(folder) is None:
         console.message("warning: --no-schema removes nothing, because the folder has no schema of its own")
     return schemas.with_change(change)
-
-
-def _read_authors(console: session.Session, folder: str, changes: Sequence[kv_changes.KeyChange]) -> dict[bytes, str]:
-    """Return the other accounts that have made the last change of these keys, as far as the history knows."""
-    if not 0 < len(changes) <= limits.KV_TXN_CONDITIONS:
-        return {}
-    client = console.client()
-    recent = client.call(key_requests.get("history", {"key": folder, "prefix": True})).as_(kv.History)
-    newest = {
-        key_requests.key_bytes(one): one for one in reversed(recent.entries) if one.type not in {"schema", "sections"}
-    }
-    own, authors = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name, dict[bytes, str]()
-    for change in changes:
-        if (entry := newest.get(change.key)) is None and recent.next:
-            query = {"key": key_requests.to_base64(change.key), "encoding": "base64", "limit": 1}
-            entry = next(iter(client.call(key_requests.get("history", query)).as_(kv.History).entries), None)
-        if entry is not None and entry.account not in {"", own}:
-            is_last_change = entry.revision == change.revision if change.old else entry.type == "delete"
-            authors |= {change.key: entry.account} if is_last_change else {}
-    return authors
 
 
 def to_folder(prefix: str) -> str:

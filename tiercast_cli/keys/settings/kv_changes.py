@@ -9,7 +9,7 @@ import dataclasses
 import functools
 import itertools
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import click
@@ -79,8 +79,12 @@ class Plan:
     changes: list[KeyChange] = dataclasses.field(default_factory=list)
     guard: kv.FolderGuard | None = None
     notes: list[str] = dataclasses.field(default_factory=list)
-    authors: Mapping[bytes, str] = dataclasses.field(default_factory=dict)
+    authors: dict[bytes, str] = dataclasses.field(default_factory=dict)
     """The other accounts whose changes would be overwritten."""
+    undone: list[str] = dataclasses.field(default_factory=list)
+    """Describes the changes of other accounts that would be undone."""
+    kept_revisions: Collection[int] = ()
+    """The revisions that have written the values which the files repeat."""
     sections: kv_checks.NewSections | None = None
     effects: Sequence[site_values.Effect] = ()
     """What would change at the sites, which only the coordinator's check can tell."""
@@ -120,6 +124,7 @@ class Review:
     stage_s: float | None = None
     auto_revert: bool = False
     require_pilot: bool = False
+    overwrite: bool = False
 
     @property
     def is_staged(self) -> bool:
@@ -244,7 +249,9 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
     result, stage = _plan_to_json(plan), functools.partial(_stage, console, plan, make_plan, review)
     if review.is_staged and not plan.is_empty and (review.dry_run or not review.yes):
         result["staged"] = stage(is_dry_run=True)
-    if will_write and not review.yes and not console.confirmed("write these changes?"):
+    if not _may_undo(console, plan, review) or (
+        will_write and not review.yes and not console.confirmed("write these changes?")
+    ):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
@@ -256,6 +263,18 @@ def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[
         result |= msgspec.to_builtins(_write(console, plan, make_plan, functools.partial(_commit, console)))
     wait = None if review.dry_run else review.wait
     return kv_published.finish_write(console, plan.prefix, wait, review.form, result) or code
+
+
+def _may_undo(console: session.Session, plan: Plan, review: Review) -> bool:
+    """Ask whether to undo the changes of other accounts, if necessary. Raises `ConflictError` if nobody is asked."""
+    if not plan.undone:
+        return True
+    if not (review.overwrite or review.dry_run) and (review.yes or not console.terminal):
+        hint = "nothing was written; to keep that change, copy it into your file; to undo it, add --overwrite"
+        raise errors.ConflictError("; ".join(plan.undone), hint=hint)
+    for line in plan.undone:
+        console.message(f"warning: {line}")
+    return review.overwrite or review.dry_run or console.confirmed("overwrite the work of other accounts?")
 
 
 def check_stages(console: session.Session, plan: Plan, review: Review) -> None:

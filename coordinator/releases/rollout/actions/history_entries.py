@@ -96,7 +96,6 @@ def of_replaced_revision(rollout: names.RolloutId, prepared: objects.Record) -> 
         asked=0,
         author=prepared.author,
         state=convergence.RolloutState.ABORTED,
-        overtaken=convergence.RolloutState.ABORTED,
         implies_keep=False,
         is_replaced=True,
     )

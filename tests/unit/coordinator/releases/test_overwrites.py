@@ -17,7 +17,7 @@ pytestmark = pytest.mark.anyio
 V = base.Verb
 
 
-class Office(two_teams.Teams):
+class Company(two_teams.Teams):
     """The two teams' system, with a second administrator."""
 
     async def begin(self, is_declared):
@@ -47,75 +47,75 @@ class Office(two_teams.Teams):
 
 
 @pytest.fixture(params=[False, True], ids=["one release", "applications"])
-async def office(request):
-    return await Office(people_world.World()).begin(request.param)
+async def company(request):
+    return await Company(people_world.World()).begin(request.param)
 
 
-async def test_an_outdated_file_is_rejected_unless_it_may_overwrite(office):
-    assert await office.send("2", "1", by_bob=True) == ""
-    version = office.ctx.state.version
-    assert await office.planned_overwrites("1", "2") == [("bob", False)]
+async def test_an_outdated_file_is_rejected_unless_it_may_overwrite(company):
+    assert await company.send("2", "1", by_bob=True) == ""
+    version = company.ctx.state.version
+    assert await company.planned_overwrites("1", "2") == [("bob", False)]
     for verb, fields in ((V.APPLY, {}), (V.APPLY, {"dry_run": True}), (V.APPLY, {"replace": True}), (V.PREPARE, {})):
-        assert await office.send("1", "2", verb, **fields) == "conflict"
-    assert (office.ctx.state.version, office.ctx.state.prepared) == (version, None)
-    assert await office.send("1", "2", overwrite=True) == ""
-    assert (office.versions("shop"), office.versions("signs")) == ("1 1", "2 2")
+        assert await company.send("1", "2", verb, **fields) == "conflict"
+    assert (company.ctx.state.version, company.ctx.state.prepared) == (version, None)
+    assert await company.send("1", "2", overwrite=True) == ""
+    assert (company.versions("shop"), company.versions("signs")) == ("1 1", "2 2")
 
 
-async def test_a_new_value_an_own_change_and_a_rollback_are_no_conflict(office):
-    assert await office.send("2", "1", by_bob=True) == ""
-    assert await office.send("3", "1") == ""
-    assert await office.send("2", "1") == ""
-    assert await office.send("4", "1", by_bob=True) == ""
-    await office.answer(V.ROLLBACK, base.Rollback())
+async def test_a_new_value_an_own_change_and_a_rollback_are_no_conflict(company):
+    assert await company.send("2", "1", by_bob=True) == ""
+    assert await company.send("3", "1") == ""
+    assert await company.send("2", "1") == ""
+    assert await company.send("4", "1", by_bob=True) == ""
+    await company.answer(V.ROLLBACK, base.Rollback())
 
 
-async def test_own_later_changes_do_not_hide_that_of_another_account(office):
-    assert await office.send("2", "1", by_bob=True) == ""
+async def test_own_later_changes_do_not_hide_that_of_another_account(company):
+    assert await company.send("2", "1", by_bob=True) == ""
     for number in range(6):
         labels = {"sites": {"north": {"labels": {f"l{one}": "x" for one in range(number + 1)}}}}
-        await office.change(two_teams.source("2", "1", labels, is_declared=office.is_declared), 2)
-    assert await office.send("1", "1") == "conflict"
+        await company.change(two_teams.source("2", "1", labels, is_declared=company.is_declared), 2)
+    assert await company.send("1", "1") == "conflict"
 
 
 @pytest.mark.parametrize("verb", [V.APPLY, V.PREPARE])
-async def test_a_prepared_revision_is_replaced_only_on_purpose_and_can_still_be_applied(office, verb):
-    assert await office.send("2", "1", V.PREPARE, by_bob=True) == ""
-    number, active = office.response["version"][1], office.ctx.state.version.revision
-    assert await office.planned_overwrites("1", "2") == [("bob", True)]
-    assert await office.send("1", "2", verb) == "conflict"
-    assert (await office.revision(number))["state"] == "prepared"
-    assert await office.send("1", "2", verb, overwrite=True) == ""
-    assert await office.send("1", "2") == ""
-    kept = await office.revision(number)
-    assert (kept["author"], kept["state"], kept["replaced"]) == ("bob", "withdrawn", True)
-    assert number in (await state.load(office.world.store, mic_world.CLUSTER)).records
-    assert (await office.answer(V.HISTORY, base.History()))["back"] == active
+async def test_a_prepared_revision_is_replaced_only_on_purpose_and_can_still_be_applied(company, verb):
+    assert await company.send("2", "1", V.PREPARE, by_bob=True) == ""
+    number, active = company.response["version"][1], company.ctx.state.version.revision
+    assert await company.planned_overwrites("1", "2") == [("bob", True)]
+    assert await company.send("1", "2", verb) == "conflict"
+    assert (await company.revision(number))["state"] == "prepared"
+    assert await company.send("1", "2", verb, overwrite=True) == ""
+    assert await company.send("1", "2") == ""
+    kept = await company.revision(number)
+    assert [kept[one] for one in ("author", "state", "outcome", "replaced")] == ["bob", "withdrawn", "aborted", True]
+    assert number in (await state.load(company.world.store, mic_world.CLUSTER)).records
+    assert (await company.answer(V.HISTORY, base.History()))["back"] == active
     again = base.Apply(source=base.Source(revision=number))
-    assert (await office.world.ask(office.mic, V.APPLY, again, token=office.bob))[0] == "conflict"
-    await office.answer(V.APPLY, again)
-    await office.run(6)
-    assert office.versions("shop") == "2 2"
+    assert (await company.world.ask(company.mic, V.APPLY, again, token=company.bob))[0] == "conflict"
+    await company.answer(V.APPLY, again)
+    await company.run(6)
+    assert company.versions("shop") == "2 2"
 
 
 @pytest.mark.parametrize("by_number", [False, True])
-async def test_anybody_may_activate_a_prepared_revision(office, by_number):
-    assert await office.send("2", "2", V.PREPARE, by_bob=True) == ""
-    named = base.Source(revision=office.response["version"][1])
-    assert await office.send("2", "2", V.PREPARE) == ""
-    await office.answer(V.APPLY, base.Apply(source=named if by_number else two_teams.files(office.source("2", "2"))))
-    await office.run(6)
-    assert (office.versions("shop"), office.versions("signs")) == ("2 2", "2 2")
+async def test_anybody_may_activate_a_prepared_revision(company, by_number):
+    assert await company.send("2", "2", V.PREPARE, by_bob=True) == ""
+    named = base.Source(revision=company.response["version"][1])
+    assert await company.send("2", "2", V.PREPARE) == ""
+    await company.answer(V.APPLY, base.Apply(source=named if by_number else two_teams.files(company.source("2", "2"))))
+    await company.run(6)
+    assert (company.versions("shop"), company.versions("signs")) == ("2 2", "2 2")
 
 
-async def test_a_rollback_says_that_it_replaces_a_prepared_revision_and_keeps_that(office):
-    assert await office.send("2", "1") == ""
-    assert await office.send("2", "2", V.PREPARE, by_bob=True) == ""
-    number = office.response["version"][1]
+async def test_a_rollback_says_that_it_replaces_a_prepared_revision_and_keeps_that(company):
+    assert await company.send("2", "1") == ""
+    assert await company.send("2", "2", V.PREPARE, by_bob=True) == ""
+    number = company.response["version"][1]
     assert any(
-        f"revision {number} by bob" in one for one in (await office.answer(V.ROLLBACK, base.Rollback()))["warnings"]
+        f"revision {number} by bob" in one for one in (await company.answer(V.ROLLBACK, base.Rollback()))["warnings"]
     )
-    assert (await office.revision(number))["replaced"]
+    assert (await company.revision(number))["replaced"]
 
 
 @pytest.mark.parametrize(
@@ -132,16 +132,18 @@ def test_a_revision_belongs_to_the_account_that_asked_for_it(author, message, ac
     assert overwrites.account_of(objects.Record(1, 5, "", "", 0, author, message, 0.0)) == account
 
 
-async def test_the_python_client_passes_the_confirmation(office, tmp_path):
+async def test_the_python_client_passes_the_confirmation(company, tmp_path):
     class Transport:
         async def submit(self, _path, request):
-            code, answer = await office.ask(V.APPLY, msgspec.json.decode(msgspec.json.encode(request), type=base.Apply))
+            code, answer = await company.ask(
+                V.APPLY, msgspec.json.decode(msgspec.json.encode(request), type=base.Apply)
+            )
             if code == errors.ConflictError.code:
                 raise errors.ConflictError(answer["detail"])
             return api_client.Answer(202, json.dumps(answer).encode())
 
-    assert await office.send("2", "1", by_bob=True) == ""
-    (file := tmp_path / "old.yaml").write_text(office.source("1", "2"))
+    assert await company.send("2", "1", by_bob=True) == ""
+    (file := tmp_path / "old.yaml").write_text(company.source("1", "2"))
     with pytest.raises(errors.ConflictError):
         await operations.apply(Transport(), file)
     assert not (await operations.apply(Transport(), file, overwrite=True)).unchanged

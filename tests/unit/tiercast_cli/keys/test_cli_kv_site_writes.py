@@ -160,7 +160,7 @@ async def test_the_history_of_a_site_has_its_values_with_their_sections_and_auth
         assert (await kv(world, line)).exit == 0
     world.user = None
     await relabel(world, b1="fr")
-    await apply(world, BASE, SECTIONS.replace("19", "16").replace("20", "21"))
+    await apply(world, BASE, SECTIONS.replace("19", "16").replace("20", "21"), "--overwrite")
     assert await history(world) == [
         ("21", "label:country=fr", "admin"),
         ("20", "label:country=fr", "admin"),
