@@ -1,6 +1,7 @@
 """The code of the previous release reads and writes the same configuration cache as this version."""
 
 import json
+import pathlib
 import subprocess
 
 import pytest
@@ -21,7 +22,9 @@ def run_release(tmp_path_factory):
     origin = [python, "-I", "-c", "import coordinator; print(coordinator.__file__)"]
     assert subprocess.check_output(origin, text=True).startswith(str(place))
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([python, "-I", cache_writer.__file__], text=True, **pipes) as process:
+    source = pathlib.Path(cache_writer.__file__).read_text(encoding="utf-8")
+    source = source.replace("from tiercast_core", "from coordinator")  # the package of these modules in 0.12.0
+    with subprocess.Popen([python, "-I", "-c", source], text=True, **pipes) as process:
 
         def run(directory, *revisions):
             print(json.dumps([str(directory), *revisions]), file=process.stdin, flush=True)

@@ -1,4 +1,4 @@
-"""Stores numbered revisions in a configuration cache, with names that release 0.7.0 also has.
+"""Stores numbered revisions in a configuration cache, with names that the previous release also has.
 
 As a program, it answers each JSON line `[DIRECTORY, REVISION...]`: it opens that cache, prints its `summary`, and then
 stores the revisions.
