@@ -306,6 +306,20 @@ def test_a_new_replica_without_a_cache_returns_to_the_values_that_the_others_kee
     conditions.until(lambda: [(one["state"], one["revision"]) for one in till.listed()] == [("rejected", good)] * 2)
 
 
+def test_a_rotation_reaches_a_replica_that_has_not_tried_the_rejected_keys(till, monkeypatch):
+    for name in ("PROOF_S", "ASK_S"):
+        monkeypatch.setattr(f"tiercast_core.propagation.keys.turns.{name}", 0.1)
+    good = till.put("good")
+    till.rotate("one")
+    replicas = [till.start("--secrets", till.folder, program=LOGIN) for _ in range(2)]
+    conditions.until(lambda: [one["state"] for one in till.listed()] == ["current"] * 2)
+    till.put("wrong")
+    conditions.until(lambda: [(one["state"], one["revision"]) for one in till.listed()] == [("rejected", good)] * 2)
+    till.rotate("two")
+    starts = [line for one in replicas for line in iter(one.stdout.readline, "good two\n")]
+    assert sorted(starts) == ["good one\n"] * 3 + ["wrong one\n"] * 2
+
+
 def test_a_batch_job_that_fails_is_not_repeated_with_earlier_values(till):
     for url, code in (("one", 0), ("two", 1), ("three", 1)):
         till.put(url)
