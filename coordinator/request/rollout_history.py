@@ -161,7 +161,9 @@ def active_outcome(ctx: context.RequestContext, rollout: state_records.Rollout) 
         for one in unproven
     )
     return str(
-        current.state if is_open or len(current.unproven or ()) >= current.asked else convergence.RolloutState.REACHED
+        current.state
+        if is_open or len(current.unproven or ()) >= len(ctx.convergence.targets)
+        else convergence.RolloutState.REACHED
     )
 
 
@@ -210,7 +212,7 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
         return ""
     if is_active(own := tracks.context_for_history_entry(ctx, rollout), rollout):
         return active_outcome(own, rollout)
-    has_failed_later = rollout.overtaken == _FAILED and rollout.unproven == ()
+    has_failed_later = recorded_outcome(rollout) == _FAILED and rollout.unproven == ()
     if rollout.converged_ms is not None and (has_failed_later or rollout.overtaken not in _BAD):
         return str(convergence.RolloutState.CONVERGED)
     if has_failed_later:
@@ -342,7 +344,9 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
         earlier &= {entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)}
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
-    outcomes |= {one: _FAILED for one in older if (entry := _of_revision(ctx, one)) and entry.overtaken == _FAILED}
+    stored = filter(None, (_of_revision(ctx, number) for number in older))
+    entries = (one for one in stored if one.state == convergence.RolloutState.SUPERSEDED)
+    outcomes |= {one.version.revision: _FAILED for one in entries if recorded_outcome(one) == _FAILED}
     if not ctx.applications:
         outcomes |= dict.fromkeys(outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED)
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
