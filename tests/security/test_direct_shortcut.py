@@ -92,7 +92,9 @@ def test_the_shortcut_gives_the_results_of_the_ordinary_handler(system, value):
         assert system.handled == []
         assert found == {key: system.request(V.KV_GET, kv.Range(key=key)) for key in names}
     assert (stored(system, "app/x").value, stored(system, "app/x").lease) == (value, lease)
-    assert done == system.request(V.KV_PUT, kv.Put(key="y")) | {"revision": stored(system, "app/x").mod_revision}
+    ordinary = system.request(V.KV_PUT, kv.Put(key="y"))
+    assert ordinary.pop("is_followed") is False  # only commands need the field, and they do not take the shortcut
+    assert done == ordinary | {"revision": stored(system, "app/x").mod_revision}
 
 
 @pytest.mark.parametrize(
