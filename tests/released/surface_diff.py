@@ -15,6 +15,7 @@ CONSTRUCTED = {
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
 ON_PURPOSE = {
     "document IcParams.etcd_scopes: the default is True (was False)",
+    *(f"document {kind}Params.settings_turns: the default is None (was False)" for kind in ("Job", "Process")),
     "tiercast kv drop-history: requires 1 arguments (was 0)",
     "tiercast compat: the command is removed",
     "tiercast store rejoin: takes 0 arguments (was 1)",

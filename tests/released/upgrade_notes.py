@@ -15,7 +15,10 @@ class Correction(NamedTuple):
 CORRECTIONS: tuple[Correction, ...] = ()
 REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5")
 """The fields that responses no longer have. None of them was stored."""
-CHANGED_DEFAULTS = {".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true"}
+CHANGED_DEFAULTS = {
+    ".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true",
+    ".settings_turns: bool, default false": ".settings_turns: bool or null, default null",
+}
 """The lines of released formats whose unsafe default has changed, with their successors."""
 REMOVED_FORMATS = (
     "request cfg.compatibility",

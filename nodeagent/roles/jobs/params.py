@@ -96,7 +96,7 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         """Raise `ValueError` if the parameters are invalid."""
         defaults = process_params.ProcessParams(command=("true",))  # `ready` depends on the server
         for name in SERVICE_ONLY:
-            if getattr(self, name) != getattr(defaults, name):
+            if getattr(self, name) != getattr(defaults, name) and (name != "settings_turns" or self.settings_turns):
                 raise ValueError(
                     f"the parameter {name} does not apply to a job; remove it, or use the role type process"
                 )
