@@ -34,7 +34,7 @@ _TARGET = objects.Kind.TARGET.value
 _ENCODER = msgspec.msgpack.Encoder()
 _ACK_TAG = messages.SplitAck.__struct_config__.tag
 _READY = (messages.Level.READY.value, messages.Outcome.OK.value)
-_DETAILS = ("", "", (), ((0, 0), (0, 0), (0, 0)), "", "", 1, (), "", 0, "", None, (), "", None)
+_DETAILS = ("", "", (), ((0, 0), (0, 0), (0, 0)), "", "", 1, (), "", 0, "", None, (), "", None, "")
 """The constant last fields of every ack. The values describe a server that runs no real program."""
 BODIES = 3  # the newest, and those before it as bases of deltas
 BEATS = 20  # heartbeats are sent in so many parts, so that none delays a revision

@@ -123,7 +123,7 @@ def test_the_schema_of_a_dataclass_needs_only_the_client(small, tmp_path):
 def test_the_errors_and_results_of_the_full_package_have_the_same_classes(small, tmp_path):
     dump = """if True:
         import pickle, sys, tiercast
-        from coordinator import errors; from tiercast_core import names  # the released path
+        from tiercast import errors; from tiercast_core import names
         values = errors.ConflictError("taken", hint="retry"), tiercast.InvalidDocumentError, names.Version(1, 2)
         sys.stdout.buffer.write(pickle.dumps(values))
     """

@@ -338,7 +338,7 @@ async def test_an_unknown_type_is_refused(tmp_path: pathlib.Path) -> None:
 def test_a_worker_node_imports_nothing_heavy() -> None:
     script = (
         "import sys; sys.argv[0] = 'tiercast'\n"
-        "from nodeagent.basedrole import host; from tiercast_core.host import catalogue; from "
+        "from nodeagent.basedrole import host; from tiercast_core.host import role_types; from "
         "nodeagent.roles import process, greeter\n"
         "print(sorted({'pydantic', 'yaml', 'aiohttp', 'pysyncobj'} & set(sys.modules)))"
     )

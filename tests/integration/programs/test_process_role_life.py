@@ -298,7 +298,7 @@ async def test_a_program_runs_as_its_user_with_its_limits_and_may_write_its_own_
 
 
 @asynchronous
-async def test_a_whole_tree_is_asked_before_anything_is_killed(tmp_path: pathlib.Path) -> None:
+async def test_a_whole_tree_gets_the_stop_signal_before_anything_is_killed(tmp_path: pathlib.Path) -> None:
     """A shell without `exec`, one that waits for its child, and a daemon in a session and environment of its own."""
     works = 'trap "echo $0 ends; exit" TERM; echo up; while :; do sleep 0.05; done'
     waits = f"trap 'echo shell ends' TERM; sh -c '{works}' child"

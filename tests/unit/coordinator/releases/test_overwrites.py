@@ -128,7 +128,7 @@ async def test_a_rollback_says_that_it_replaces_a_prepared_revision_and_keeps_th
         ("sso:Bob Smith", "", "sso:Bob Smith"),
     ],
 )
-def test_a_revision_belongs_to_the_account_that_asked_for_it(author, message, account):
+def test_a_revision_belongs_to_the_account_that_requested_it(author, message, account):
     assert overwrites.account_of(objects.Record(1, 5, "", "", 0, author, message, 0.0)) == account
 
 
