@@ -149,7 +149,8 @@ def requests(player: session_player.Player) -> None:
 
 def failures(player: session_player.Player) -> None:
     player.write("broken.json", document(player.address, broken={"params": {"command": ["no-such-program"]}}))
-    player.commands("apply broken.json -y | status")
+    player.command("apply broken.json -y --allow-removals 3", name="apply broken.json -y")
+    player.command("status")
     player.command("apply broken.json -y", name="apply of the failed revision again")
     marker = player.system.root / "slow.started"
     slow = {"command": ["sh", "-c", f"touch {marker}; exec sleep 9999"], "ready": {"after": "200s"}}

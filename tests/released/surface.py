@@ -85,7 +85,9 @@ def running(checked: fixture.Check) -> dict[str, Any]:
 def answers(cluster: system.System, manifest: dict[str, Any]) -> dict[str, Any]:
     """Exit code and keys of every command."""
     collectors.wait_until_settled(cluster.run)
-    (cluster.root / "first.yaml").write_text(cluster.do("show", "3", "--document").out, encoding="utf-8")
+    first = cluster.do("show", "3", "--document").out
+    first = re.sub(r"(?m)^( +)reload: .*", r'\g<0>\n\1applied: ["true"]', first)  # the upgrade step for `reload`
+    (cluster.root / "first.yaml").write_text(first, encoding="utf-8")
     text = cluster.do("show", "active", "--document").out
     (cluster.root / "changed.yaml").write_text(text.replace(*manifest["replace"]), encoding="utf-8")
     get, put = {"op": "get", "key": "app/leader"}, {"op": "put", "key": "x", "value": "1"}

@@ -1,18 +1,39 @@
 """The results that differ from those of the previous release on purpose. Any other difference fails a replay."""
 
+import functools
+import operator
 from typing import Any, NamedTuple
 
 
 class Correction(NamedTuple):
-    """A step of a recorded command sequence, with the result that it now has."""
+    """A step of a recorded command sequence, with the fields of its result that have changed."""
 
     step: str
-    result: dict[str, Any]
+    path: tuple[str | int, ...]
+    """The way from the step's result to the object that has the fields."""
+    fields: dict[str, Any]
     note: str
     """The words of CHANGELOG.md that name the change."""
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+_PLANNED, _APPLIED = ("json", "forecast"), ("json", "applied", "forecast")
+_PLANS = ("plan base.json -o json", "POST /api/admin/v1/cfg/plan")
+_STARTS = (
+    "apply base.json --dry-run -o json",
+    "apply base.json -y -o json",
+    "apply programs.json -y -m programs -o json",
+)
+_RESTARTS = ("apply change.plan -y -o json", "rollback --dry-run -o json", "rollback -y -o json")
+_UNDO = "failed: rollback -y -o json"
+_KEEP_ONE = {"name": "keep", "value": "1"}
+_TURNS = "Replicas restart in turn for every change, including `secret put` and `rollback`."
+CORRECTIONS: tuple[Correction, ...] = (
+    *(Correction(step, (*_PLANNED, "policy", 3), _KEEP_ONE, _TURNS) for step in _PLANS),
+    *(Correction(step, (*_APPLIED, "policy", 3), _KEEP_ONE, _TURNS) for step in (*_STARTS, *_RESTARTS)),
+    *(Correction(step, (*_APPLIED, "restarts", 0), {"interrupted": ["<present>"]}, _TURNS) for step in _RESTARTS),
+    Correction(_UNDO, (*_APPLIED, "policy", 3), _KEEP_ONE | {"origin": "kind"}, _TURNS),
+    Correction(_UNDO, (*_APPLIED, "restarts", 0), {"keep": 1, "interrupted": ["b"]}, _TURNS),
+)
 REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5")
 """The fields that responses no longer have. None of them was stored."""
 CHANGED_DEFAULTS = {
@@ -35,5 +56,8 @@ def without_removed_fields(value: Any) -> Any:
 
 def expected(recorded: dict[str, Any]) -> dict[str, Any]:
     """Return the results that this version must give for the recorded steps."""
-    recorded = without_removed_fields(recorded)
-    return recorded | {one.step: one.result for one in CORRECTIONS if one.step in recorded}
+    results = without_removed_fields(recorded)  # a copy
+    for one in CORRECTIONS:
+        if one.step in results:
+            functools.reduce(operator.getitem, one.path, results[one.step]).update(one.fields)
+    return results

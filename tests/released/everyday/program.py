@@ -46,6 +46,7 @@ class Plain:
 @dataclasses.dataclass
 class Mixed(Plain):
     port: pydantic.PositiveInt
+    logo: pydantic.Base64Bytes = b""
 
 
 class Disk(pydantic.BaseModel):
