@@ -32,11 +32,12 @@ _matches = functools.lru_cache(maxsize=256)(tokens.matches)  # thousands of prog
 
 
 async def acknowledge(ctx: context.RequestContext, caller: context.Caller, request: readers.Ack) -> readers.Acked:
-    """Raises the errors of `_record`."""
-    ack, acked = _record(ctx, caller, request), readers.Acked()
+    """Raises the errors of `_record`. On a direct connection, the ID of the request is that of the connection."""
+    table = ctx.component(followers.Reports).table
+    connection = caller.request if caller.request in table.connections else ""
+    ack, acked = _record(ctx, caller, request, connection), readers.Acked()
     if ack.turn is not None:
-        table, now = ctx.component(followers.Reports).table, ctx.clock.monotonic()
-        is_collecting = followers.collecting_s(ctx) > 0
+        now, is_collecting = ctx.clock.monotonic(), followers.collecting_s(ctx) > 0
         canary_s = _find_canary_s(ctx, ack.prefix) if ack.turn.phase == "asking" else 0.0
         acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=is_collecting, canary_s=canary_s)
     if site_readers.misses_own_values(ctx, ack):
@@ -62,6 +63,7 @@ def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connec
     or if the program must get a warning or the response to its turn.
     """
     if ack.turn is not None or site_readers.misses_own_values(ctx, ack):
+        ctx.component(followers.Reports).table.connections.setdefault(connection, reader_table.Connection())
         return False
     stored = ctx.component(token_table.TokenTable).records.get(tokens.public_id(token) or "")
     if stored is None or stored.is_expired(ctx.clock.wall()) or not _matches(token, stored.digest):
@@ -73,7 +75,7 @@ def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connec
     return True
 
 
-def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack, connection: str = "") -> readers.Ack:
+def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ack, connection: str) -> readers.Ack:
     """Record a report, and return it with an absolute prefix. Raises `NotAllowedError` unless the caller may read the
     folder and the secrets, and `BusyError` above the token's separate rate limit for reports.
     """

@@ -170,9 +170,7 @@ class Reporter:
 
 def send_ack(api: transport.Transport, ack: readers.Ack) -> float:
     """The `Send` for the coordinator."""
-    next_s = post_ack(api, ack).next_s
-    # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
-    return min(next_s, direct.STREAM_WAIT_S) if ack.number == 1 and api.channel is not None else next_s
+    return post_ack(api, ack).next_s
 
 
 def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
@@ -182,6 +180,9 @@ def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
     acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
     if acked.warning:
         _warn_once(acked.warning)
+    # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
+    if ack.number == 1 and api.channel is not None:
+        return msgspec.structs.replace(acked, next_s=min(acked.next_s, direct.STREAM_WAIT_S))
     return acked
 
 

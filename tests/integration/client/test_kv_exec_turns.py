@@ -151,6 +151,11 @@ def test_replicas_without_a_check_take_turns_too(service):
     assert len(set(service.starts_with("wrong"))) == 1
 
 
+def test_the_coordinator_observes_the_connection_of_a_replica_that_takes_turns(service):
+    service.start("a")
+    conditions.until(lambda: not service.await_readers("current")[0]["is_unobserved"])
+
+
 def test_replicas_can_restart_together(service):
     service.start("ab", "--together")
     service.put("new")

@@ -20,7 +20,8 @@ PROGRAM = pathlib.Path(__file__).with_name("program.py")
 SETTLE_S = 60.0
 ANY_STATE = (0, 5, 6, 7)
 _READERS = (PROGRAM.stem, "newcomer", "batch", "service")
-VOLATILE = ("revision", "_s", "time", "pid", "id", "host", "started", "ended", "updated", "created", "digest", "at")
+_TIMES = ("_s", "time", "started", "delivered", "ended", "updated", "created", "at")
+VOLATILE = ("revision", "pid", "id", "host", "digest", *_TIMES)
 PROSE = ("message", "reason", "hint", "detail", "postponed", "waits_for", "request")
 _VARIABLES = "env | grep ^SHOP_ | sort"
 _FAIL = f'[ "$SHOP_PORT" != {sequences.TAKEN_PORT} ] || exit 3'
