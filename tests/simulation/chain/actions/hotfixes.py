@@ -19,6 +19,8 @@ def fix(world, site, setting, options=""):
     number = world.number
     program = "sign" if setting == "banner" else "shop"
     options += " --urgent --wait reachable" if is_calm(world, site, program) else " --urgent"
+    if setting == "driver" and any(jam.site != site for jam in world.records.jams):
+        options += " --timeout 2m"  # the system's last working printer waits for the jammed ones
     world.apply(lambda wanted: wanted["sites"][site]["variables"].update({setting: str(number)}), options)
     request = world.records.requests[-1]
     if "--wait reachable" in options and request.status and not request.is_refused:
