@@ -68,9 +68,9 @@ class Branch:
     def run(self, line):
         return command_lines.run(self.world, line)
 
-    def apply(self, site, settings=""):
+    def apply(self, site, settings="", options=""):
         (self.world.root / "chain.yaml").write_text(self.text + SITE.replace("NAME", site) + settings)
-        return self.run("apply chain.yaml --yes --now --wait all")
+        return self.run(f"apply chain.yaml --yes --now --wait all {options}")
 
     def undo(self, revision):
         self.run(f"rollback --to {revision} --yes --now --wait all")
@@ -138,7 +138,7 @@ def test_no_acknowledged_write_is_lost_when_the_branch_is_renamed_and_its_databa
 
     if branch.settle("the wait for both standbys", "harbour-db")[0] != "harbour-db2":
         branch.run("switchover harbour-db --yes")
-    branch.apply("harbour", REMOVED)
+    branch.apply("harbour", REMOVED, "--allow-removals 1")
     branch.settle("the removal of the active instance", "harbour-db", state="")
     branch.undo(renamed)
     assert branch.settle("the undoing of the removal", "harbour-db") == ("harbour-db1", "b001-a")

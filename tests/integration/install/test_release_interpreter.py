@@ -9,7 +9,7 @@ import json
 import subprocess
 import sys
 
-from tests.support import installation, release_builds
+from tests.support import installation, packages, release_builds
 
 REPLACED = {
     ("tiercast_core/support/syscalls.py", "os.memfd_create"),
@@ -101,7 +101,7 @@ network.SOL_TCP, yaml.load, import_module("curses"), hasattr(network, "ANY")
 def test_the_python_of_a_release_has_every_standard_name_that_the_product_uses():
     used = {
         (str(path.relative_to(release_builds.CHECKOUT)), name)
-        for package in installation.PACKAGES
+        for package in packages.SHIPPED
         for path in (release_builds.CHECKOUT / package).rglob("*.py")
         for name in standard_names(path.read_bytes())
     }

@@ -37,8 +37,7 @@ TYPED = {
 TYPED_PROGRAM = """
 from typing import assert_type
 import tiercast
-from coordinator import errors  # the released path
-from tiercast import aio
+from tiercast import aio, errors
 
 async def main(client: tiercast.Client) -> None:
     try:
@@ -123,7 +122,7 @@ def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:
 
 
 def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -> None:
-    reported = ran(installed, "python", "-c", "from bench.demo import place; print(place.document())")
+    reported = ran(installed, "python", "-c", "from bench.demo import addresses; print(addresses.document())")
     found = pathlib.Path(reported.strip())
     assert found.is_relative_to(installed.parent)
     assert found.read_bytes() == (tree.ROOT / "examples" / "two-sites.yaml").read_bytes()
