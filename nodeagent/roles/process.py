@@ -143,6 +143,7 @@ class ProcessRole:
             wanted.files.stage(wanted.file_specs())
             if (
                 not self._is_running()
+                or self._watch.machine.report.health is role.Health.FAILED  # a reload would inherit the crash loop
                 or not process_params.can_reload(old, new)
                 or self._standby_command_changed(old, new)
                 or not wanted.has_same_user_as(current)

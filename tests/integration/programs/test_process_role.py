@@ -17,7 +17,7 @@ from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
 from nodeagent.supervision import active_state, exits, orphans
 from tests.integration import nodes, processes
-from tests.integration.programs.process_roles import SERVICE, asynchronous, plain, service
+from tests.integration.programs.process_roles import SERVICE, asynchronous, plain, service, sh
 from tests.support import conditions
 from tiercast_core import names, role
 from tiercast_core.host import procfs
@@ -66,6 +66,18 @@ async def test_files_alone_are_taken_hot_and_anything_else_restarts(tmp_path: pa
         await node.reaches("ready")
         await conditions.eventually(lambda: len(shown(node)) == 3)
         assert shown(node)[2][0] != first
+
+
+@asynchronous
+async def test_new_files_are_not_blamed_for_the_crash_loop_before_them(tmp_path: pathlib.Path) -> None:
+    run = 'echo >> runs; [ "$(wc -l < runs)" -gt 3 ] || exit 7; trap "" HUP; echo up; exec sleep 1000'
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(sh(run, files={"conf": "one"}, reload="SIGHUP"))
+        await node.reaches("accepted", "failed", "crash_loop")
+        await conditions.eventually(lambda: "up" in node.output("web1"))
+        node.take(sh(run, files={"conf": "two"}, reload="SIGHUP"))
+        await node.reaches("ready")
+        await conditions.eventually(lambda: node.output("web1").split().count("up") == 2)
 
 
 @asynchronous
