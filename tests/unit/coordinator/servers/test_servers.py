@@ -208,8 +208,8 @@ def with_path(path: str) -> model.Document:
     return msgspec.structs.replace(mic_world.basic(), aliases=model.Aliases(paths={"data": path}))
 
 
-def test_a_revision_that_is_failing_when_it_is_superseded_stays_failed() -> None:
-    """History, rollback and the rollout itself say the same of it."""
+def test_a_finished_revision_that_fails_later_keeps_its_outcome() -> None:
+    """The history and the rollout say the same of it. A default rollback still does not return to it."""
 
     async def main() -> None:
         world = mic_world.World()
@@ -227,7 +227,7 @@ def test_a_revision_that_is_failing_when_it_is_superseded_stays_failed() -> None
             _, history = await world.ask(served, Verb.HISTORY, base.History())
             _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=ran))
             reported = {one["version"][1]: one["outcome"] for one in history["revisions"]}
-            assert (reported[2], history["back"], view["outcome"]) == ("failed", 1, "failed")
+            assert (reported[2], history["back"], view["outcome"]) == ("converged", 1, "converged")
 
     anyio.run(main)
 
