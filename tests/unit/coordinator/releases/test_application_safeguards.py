@@ -33,13 +33,14 @@ def staged(*stages, **others):
     ],
 )
 @pytest.mark.parametrize("application", ["signs", ""])
-async def test_a_stage_that_matches_no_server_causes_a_warning_with_the_closest_name(stage, closest, application):
+async def test_a_stage_that_matches_no_server_is_rejected_with_the_closest_name(stage, closest, application):
     own = settings(signs=staged(stage, "rest")) if application else staged(stage, "rest")
     teams = await teams_with(PILOT)
     text = two_teams.files(source("1", "2", PILOT, own))
-    planned = await teams.answer(Verb.PLAN, base.Plan(source=text, application=application))
-    warnings = [one for one in planned["findings"] if one["rule"] == "S19"]
-    assert [(one["path"][-2:], closest in one["hint"]) for one in warnings] == (
+    code, planned = await teams.ask(Verb.PLAN, base.Plan(source=text, application=application))
+    assert code == ("invalid" if closest else "")
+    found = [one for one in planned["findings"] if one["rule"] == "S19"]
+    assert [(one["path"][-2:], closest in one["hint"]) for one in found] == (
         [(["stages", 0], True)] if closest else []
     )
 
