@@ -79,6 +79,8 @@ def finish(world):
 def _end_rollout(world):
     changes.see_rollout_through(world)
     changes.abort(world)
+    if "so there is nothing to abort" in world.records.requests[-1].output:
+        _retry_after_slow_crashes(world)
     if "cannot be aborted, because the recovery" in world.records.requests[-1].output:
         changes.steer(world, "resume")  # as the error suggests
     if "several applications have unfinished releases" in world.records.requests[-1].output:
@@ -90,6 +92,13 @@ def _end_rollout(world):
         changes.steer(world, "resume")
     if "stopped" in states and not world.records.broken_versions:
         changes.steer(world, "retry")
+
+
+def _retry_after_slow_crashes(world):
+    """A program that has fallen back after its rollout had finished gets the current parameters on request."""
+    if world.records.disturbed(0, only={"slow crashes"}):
+        for name in re.findall(r"on (\S+) runs with earlier parameters", world.tiercast("status").output):
+            world.servers[name].tiercast("server", "retry")
 
 
 def _await_convergence(world):
