@@ -37,6 +37,12 @@ def compute_digest(keys: Mapping[str, str | None], secrets_state: str = "") -> s
     return hashlib.sha256(msgspec.msgpack.encode((sorted(keys.items()), secrets_state))).hexdigest()[:32]
 
 
+ROTATION_S = 3.0
+"""For how long a replica keeps another replica's rejection after it has ended. A rotation ends that rejection, and may
+reach this replica a moment later.
+"""
+
+
 class TurnTaker(Generic[V]):
     """The turns of one replica. Its owner calls `observe` after each change of the `Fallback` or of the readiness,
     and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Fallback`.
@@ -48,7 +54,7 @@ class TurnTaker(Generic[V]):
         self._replicas = 0
         self.decision: readers.TurnDecision | None = None
         """The last response to the current request, or None if the replica does not ask."""
-        self._ready_at = self._requested_at = math.inf
+        self._ready_at = self._requested_at = self._lifted_s = math.inf
         self._holds_until = -math.inf
         self._has_stopped = False
 
@@ -119,5 +125,10 @@ class TurnTaker(Generic[V]):
     def on_decision(self, reported: readers.Turn, decision: readers.TurnDecision) -> None:
         """Record the response to a report. The next report must not be prepared before this call."""
         self._replicas = decision.replicas or self._replicas
-        if self.decision is not None and (reported.phase, reported.wanted) == ("asking", self._observed.wanted):
-            self.decision = decision
+        if self.decision is None or (reported.phase, reported.wanted) != ("asking", self._observed.wanted):
+            return
+        if self.decision.is_rejected and not decision.is_rejected:
+            self._lifted_s = min(self._lifted_s, reported.asking_s)
+            if reported.asking_s < self._lifted_s + ROTATION_S:
+                return
+        self.decision, self._lifted_s = decision, math.inf
