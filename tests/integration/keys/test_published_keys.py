@@ -260,7 +260,7 @@ def test_the_relay_serves_the_values_of_its_site_and_forwards_no_write_to_them(s
     own, user = read(), f"--user=app:{system.context_of('app')['token']}"
     assert "has values by site" in finished(system.etcdctl(user, "put", "flags/till/tax", "20")).stderr
     assert finished(system.etcdctl(user, "put", "flags/till/tills", "3")).stdout == "OK\n"
-    apply({}, "--no-schema")
+    apply({}, "--no-schema", "--overwrite")
     inherited = read()
     assert [base64.b64decode(one["value"]) for one in (own, inherited)] == [b"20", b"19"]
     assert inherited["mod_revision"] > own["mod_revision"]

@@ -40,9 +40,7 @@ async def test_a_stage_that_matches_no_server_is_rejected_with_the_closest_name(
     code, planned = await teams.ask(Verb.PLAN, base.Plan(source=text, application=application))
     assert code == ("invalid" if closest else "")
     found = [one for one in planned["findings"] if one["rule"] == "S19"]
-    assert [(one["path"][-2:], closest in one["hint"]) for one in found] == (
-        [(["stages", 0], True)] if closest else []
-    )
+    assert [(one["path"][-2:], closest in one["hint"]) for one in found] == ([(["stages", 0], True)] if closest else [])
 
 
 def region(value):
