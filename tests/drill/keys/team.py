@@ -32,8 +32,10 @@ class Team:
         return subprocess.run(command, timeout=self._system.within_s, check=False, **options)
 
     @functools.cached_property
-    def _no_wait(self):
-        return ("--no-wait",) if "--no-wait" in self.kv("apply", "--help").stdout else ()
+    def _opt_outs(self):
+        """The administrator writes wrong values into the team's folders, which the team's next apply undoes."""
+        offered = self.kv("apply", "--help").stdout
+        return tuple(option for option in ("--no-wait", "--overwrite") if option in offered)
 
     def retry(self, *words, codes=(0,)):
         """Repeat a subcommand of `kv` until it exits with one of the codes."""
@@ -54,4 +56,4 @@ class Team:
         file.write_text(text, encoding="utf-8")
         schema_file.write_text(json.dumps(schema), encoding="utf-8")
         options = ("--schema", str(schema_file)) if self._system.has_owned_folders else ()
-        return ("apply", str(file), prefix, *options, "--prune", "--yes", *self._no_wait)
+        return ("apply", str(file), prefix, *options, "--prune", "--yes", *self._opt_outs)
