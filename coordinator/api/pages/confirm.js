@@ -62,8 +62,8 @@ export async function confirmed(what, button, word) {
   return Boolean(await dialog(what, `Type ${word} to confirm`, typed, (text) => text.trim() === word.trim(), button, "danger"));
 }
 
-// Asks without making the user type, for an action that loses nothing.
-export const asked = async (what, button) => Boolean(await dialog(what, "", null, null, button, "main"));
+// Asks without making the user type, for an action that loses nothing that is stored.
+export const asked = async (what, button, kind = "main") => Boolean(await dialog(what, "", null, null, button, kind));
 
 // The hidden name tells the browser's password manager whose password it is.
 export const account = (name) => h("input", { type: "text", autocomplete: "username", value: name, hidden: true });

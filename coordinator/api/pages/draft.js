@@ -5,9 +5,10 @@ import { banner, card, trouble } from "./components.js";
 import { difference } from "./difference.js";
 import { h, show } from "./dom.js";
 import { live } from "./live.js";
+import { guardEdits } from "./unsaved.js";
 
 let unapplied = null; // edits with their author, which survive navigation and an expired session
-addEventListener("beforeunload", (event) => { if (unapplied) event.preventDefault(); });
+guardEdits(document.body, () => Boolean(unapplied));
 export function forget() { unapplied = null; }
 
 const isNewer = ([generation, revision], [other, before]) => generation > other || (generation === other && revision > before);

@@ -27,6 +27,7 @@ import { server } from "./server.js";
 import { servers } from "./servers.js";
 import { site, sites } from "./sites.js";
 import { tiers } from "./tiers.js";
+import { hasEdits, mayDiscard } from "./unsaved.js";
 import { tick } from "./words.js";
 
 const everyone = () => true;
@@ -68,11 +69,13 @@ const DETAILS = new Map(Object.entries({
 const side = document.getElementById("side");
 const top = document.getElementById("top");
 const main = document.getElementById("main");
+const logoutFailure = h("div", { role: "alert" });
 const AGAIN_MS = 2000;
 let who = null;
 let finder = null;
 let leave = null;
 let turns = 0;
+let editedAddress = ""; // of the page whose edits the user is being asked about
 
 // Parses an address such as `#/site/north?state=failed` into the page, its object and its filters.
 function place() {
@@ -120,10 +123,19 @@ function freshness() {
 }
 
 async function logout() {
-  await send("DELETE", "/session").catch(() => null);
+  if (!(await mayDiscard(document.body))) return;
+  try {
+    await send("DELETE", "/session");
+  } catch (problem) {
+    if (problem.status !== 401) {
+      show(logoutFailure, banner("bad", "You are still logged in", [problem.detail, problem.hint]));
+      main.prepend(logoutFailure);
+      return scrollTo(0, 0);
+    }
+  }
   forget();
-  location.hash = "#/overview";
   out();
+  location.hash = "#/overview";
 }
 
 function out() {
@@ -135,6 +147,17 @@ function out() {
   show(side);
   document.title = "Log in · Tiercast";
   login(main, start);
+}
+
+// The address has already changed, so it is restored if the user wants to keep the edits.
+async function mayLeave(oldAddress) {
+  editedAddress ||= oldAddress;
+  const wanted = location.href;
+  const isAgreed = wanted !== editedAddress && await mayDiscard(main);
+  if (location.href !== wanted) return false; // a later navigation asks again
+  if (!isAgreed && wanted !== editedAddress) window.history.pushState(null, "", editedAddress);
+  editedAddress = "";
+  return isAgreed;
 }
 
 async function turn() {
@@ -195,8 +218,9 @@ async function start() {
 
 setInterval(freshness, 250);
 setInterval(() => tick(main), 1000);
-addEventListener("hashchange", () => {
+addEventListener("hashchange", async ({ oldURL }) => {
   if (location.hash.startsWith("#login=")) return location.reload();
+  if (hasEdits(main) && !(await mayLeave(oldURL))) return;
   main.focus({ preventScroll: true }); // before the page loads, so that no field loses the focus later
   scrollTo(0, 0);
   turn();
