@@ -299,6 +299,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """How many keys the `folder` of a transaction may have, or 0 if the coordinator lacks that condition."""
     sections_bytes: int = 0
     """How large the sections of a folder may be, or 0 if the coordinator lacks values by site."""
+    decides_stages: bool = False
+    """Whether the coordinator takes a staged change of any keys, and decides whether it needs stages."""
 
 
 class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -8,35 +8,63 @@ from typing import Annotated
 import msgspec
 
 from tiercast.api import kv, site_values
-from tiercast.common import decoding
+from tiercast.common import decoding, limits
 
-STAGE_S = 30.0
+STAGES, STAGE_S = ("1", "10%", "rest"), 30.0
+NO_STAGES = ("none",)
 RUNNING, PASSED, WENT_BACK, STUCK = "running", "passed", "went_back", "stuck"
 ABORTED, SUPERSEDED, REJECTED = "aborted", "superseded", "rejected"
 _State = Annotated[str, decoding.open_enum(RUNNING, PASSED, WENT_BACK, STUCK, ABORTED, SUPERSEDED, REJECTED)]
+STAGED, CONFLICT, BUSY, COLLECTING = "staged", "conflict", "busy", "collecting"
+AT_ONCE = UNREAD, FAILING, UNTRIED, DIRECT = "unread", "failing", "untried", "direct"
+_Outcome = Annotated[str, decoding.open_enum("", STAGED, *AT_ONCE, CONFLICT, BUSY, COLLECTING)]
 
 
 class Write(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     value: str | None
     """Null deletes the key."""
-    revision: int
-    """The `mod_revision` that the key must have, or 0 if it must not exist."""
+    revision: int | msgspec.UnsetType = msgspec.UNSET
+    """If set, the `mod_revision` that the key must have, or 0 if it must not exist."""
+    prefix: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether a deletion concerns all keys that start with `key`."""
 
 
 class NewChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A change of one owned folder. The fields `folder`, `schema` and `sections` are those of a transaction."""
+    """A change of keys, which goes in stages if programs read them. The fields `folder`, `schema`, `sections` and
+    `request` are those of a transaction.
+    """
 
-    folder: kv.FolderGuard
+    folder: kv.FolderGuard | msgspec.UnsetType = msgspec.UNSET
     writes: tuple[Write, ...] = ()
     encoding: kv.Encoding = ""
     schema: kv.SchemaChange | msgspec.UnsetType = msgspec.UNSET
     sections: site_values.SectionsChange | msgspec.UnsetType = msgspec.UNSET
-    stages: tuple[str, ...] = ()
-    """The stages as in the document, which count sites here. Without any, the change has only its last stage."""
-    stage_s: float = STAGE_S
+    stages: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The stages as in the document, which count sites here. An empty list leaves only the last stage, and `none`
+    writes at once. The default is the folder's saved stages, or else `1`, `10%` and `rest`.
+    """
+    stage_s: float | msgspec.UnsetType = msgspec.UNSET
+    """The default is the folder's saved time, or else 30 s."""
     require_pilot: bool = False
-    """Whether to reject the change if a `site:` or `label:` stage has changed sites, and none of them qualifies."""
+    """Whether a `site:` or `label:` stage in `stages` must be tried by its own sites, instead of by others."""
+    auto_revert: bool = True
+    """If false, the values stay in the folder if the last stage fails."""
+    urgent: bool = False
+    """Write at once, and end a running change."""
+    keeps_history: bool = False
+    """Give `folder` a history from now on, even if the change is not staged."""
+    save_stages: bool = False
+    """Store `stages` and `stage_s` as the defaults of `folder`, which needs the right to change its schema."""
+    request: str = ""
+
+
+class SavedStages(msgspec.Struct, frozen=True, kw_only=True):
+    """The defaults for the changes of a folder. Null stands for the general default."""
+
+    prefix: str
+    stages: tuple[str, ...] | None = None
+    stage_s: float | None = None
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,6 +109,9 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     is_delivered: bool = False
     """Whether the sites of that stage have been given the change."""
     stage_s: float = STAGE_S
+    probation_s: float = limits.PROBATION_S
+    """For how long a program must run after a restart, if that is longer than `stage_s`."""
+    auto_revert: bool = True
     revision: int = 0
     """The store revision at which the last stage has written the folder, or 0."""
     left_for_last: dict[str, tuple[str, ...]] = {}
@@ -118,14 +149,38 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 class Found(msgspec.Struct, frozen=True, kw_only=True):
     change: Change | None = None
-    """Null if the folder has never had a staged change, or if the condition `folder` of a new change is false."""
+    """Null if the folder has never had a staged change, or if a new change was not accepted. A change that was written
+    at once has no stages.
+    """
+    outcome: _Outcome = ""
+    """What becomes of a new change. It is written at once if no program reads its values (`unread`), if all such
+    programs reject the present values or are down (`failing`), if none can try it (`untried`), or on request
+    (`direct`). Nothing is written if a condition is false (`conflict`), if another change is running (`busy`), or if
+    the list of programs is still incomplete (`collecting`).
+    """
+    done: kv.Done | None = None
+    """The result of a change that was written at once."""
+    warnings: tuple[str, ...] = ()
+    """Why no program has tried such a change, and which change it has ended."""
+    running: Change | None = None
+    """For `busy`, the change to wait for."""
+    expected_s: float = 0.0
+    """For `staged`, `busy` and `collecting`, about how long the wait will be."""
+    deleted: int = 0
+    """For `staged`, the number of keys that the change deletes."""
+    saved: SavedStages | None = None
+    """In the response to a read, the saved stages that apply to the prefix."""
+    has_gone_back: bool = False
+    """In the response to a read, whether `change` went back, and is still the last change of the requested keys."""
 
 
 class ReadChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Asks for the last staged change of the owned folder that contains `prefix`."""
+    """Asks for the last staged change of the folder `prefix`, or else of any folder that overlaps it."""
 
     prefix: str = ""
     values: bool = False
+    key: bool = False
+    """Whether `prefix` is a single key."""
 
 
 class Abort(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

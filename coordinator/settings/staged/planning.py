@@ -30,7 +30,8 @@ async def add_stages(
     """Raises `UsageError` if a selector matches no site, and `RefusedError` if too few sites can try the change."""
     differences = dict(await surveys.find_differences(outcome))
     del differences[record.CLIENTS]
-    selectors, has_early_stage = request.stages, any(one != rollout_settings.REST for one in request.stages)
+    selectors = request.stages or ()
+    has_early_stage = any(one != rollout_settings.REST for one in selectors)
     document, matches = ctx.state.document, {str(site): {f"site:{site}"} for site in outcome.audience.sites}
     for server, site in topology.site_by_server(document).items() if has_early_stage else ():
         labels = rollout_settings.server_labels(document, server, site)

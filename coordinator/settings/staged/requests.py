@@ -53,12 +53,14 @@ async def _plan(
     if the request's condition is false. The folder is not held, so that a dry run delays no write.
     """
     access = operations.Access(ctx, caller)
+    if request.folder is msgspec.UNSET:
+        raise errors.UsageError("the change needs a `folder`")
     folder = access.prefix(request.folder.prefix, "", writes=writes)
     access.charge(guarded.SCHEMA_COST)
     await access.space.load_schemas()
     _check_request(ctx, request, folder)
     content = await _parse(ctx, caller if writes else None, request, folder)
-    digest = hashlib.sha256(msgspec.msgpack.encode((content, request.stages, request.stage_s))).digest()
+    digest = hashlib.sha256(msgspec.msgpack.encode((content, request.stages or (), request.stage_s or 0))).digest()
     schema, current = access.space.owned.schemas.get(folder), (await site_changes.read_content(access.space, folder))[0]
     if repeated := _find_repetition(ctx, current.base, digest):
         return repeated
@@ -80,7 +82,8 @@ async def _plan(
             f"{limits.KV_STAGED_BYTES})",
             hint="nothing was written; split the change",
         )
-    change = staged_changes.Change(prefix=folder.decode(), author=caller.name, stage_s=request.stage_s)
+    stage_s = staged_changes.STAGE_S if request.stage_s is msgspec.UNSET else request.stage_s
+    change = staged_changes.Change(prefix=folder.decode(), author=caller.name, stage_s=stage_s)
     change = await planning.add_stages(ctx, change, request, outcome)
     return record.Record(change, ctx.state.version.generation, 0, False, digest, content, old)
 
@@ -99,8 +102,8 @@ def _find_repetition(ctx: context.RequestContext, current: sections.Base, digest
 
 def _check_request(ctx: context.RequestContext, request: staged_changes.NewChange, folder: bytes) -> None:
     shown = upward_keys.format_key(folder)
-    rollout_settings.check_stages(request.stages)
-    rollout_settings.check_stage_time(request.stage_s)
+    rollout_settings.check_stages(request.stages or ())
+    rollout_settings.check_stage_time(request.stage_s or 0.0)
     if len(request.writes) > limits.KV_TXN_CONDITIONS:
         raise errors.TooLargeError(f"too many writes: {len(request.writes)} (limit {limits.KV_TXN_CONDITIONS})")
     if folder not in steps.keyspace(ctx).owned.schemas or (request.schema and request.schema.text is None):
@@ -152,7 +155,7 @@ async def _is_unchanged(ctx: context.RequestContext, request: staged_changes.New
     entries = ((one, stored.entries.get(_name(request, one, stored.folder))) for one in request.writes)
     if any(one.revision != (entry.mod_revision if entry else 0) for one, entry in entries):
         return False
-    return await guarded.is_unchanged(steps.keyspace(ctx), stored.folder, request.folder)
+    return not request.folder or await guarded.is_unchanged(steps.keyspace(ctx), stored.folder, request.folder)
 
 
 async def _find_folder(access: operations.Access, prefix: str, *, writes: bool) -> bytes:
