@@ -332,6 +332,10 @@ class Mic:
         over = None if child is None else child.hello.kind
         if request.verb == operations.KV_WRITE.name and child is not None and over is messages.ChildKind.IC:
             code, data = await self._handle_forwarded_write(child, request.data)
+        elif request.verb == operations.SETTINGS_FAILED.name and child is not None:
+            if server := self.ctx.convergence.targets.get(child.peer):
+                staged_controller.notice_failure(self.ctx, server.site)
+            code, data = "", b""
         elif request.verb in BY_LINK:
             code, data = await self._handle_role_request(request.verb, child, request.data)
         else:

@@ -15,8 +15,10 @@ import msgspec
 
 from coordinator.keys import followers, operations
 from coordinator.keyspace import key_access
+from coordinator.keyspace.stages import record
 from coordinator.request import authentication, context, permissions
 from coordinator.settings import rejections, secret_reports, server_readers, site_readers
+from coordinator.settings.staged import controller
 from coordinator.state import keys, token_table
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
@@ -92,7 +94,10 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
         raise errors.UsageError(f"invalid folder {key_access.format_key(folder)!r}", hint="name a folder such as shop/")
     if ack.role:  # only an agent can check the role
         ack = msgspec.structs.replace(ack, role="")
+    failures = reports.table.failures
     key = reports.table.report(caller.name, secret_reports.check(caller.person, ack), now, connection)
+    if reports.table.failures > failures:
+        controller.notice_failure(ctx, record.CLIENTS)
     ctx.component(rejections.Rejections).note(caller.name, ack, now)
     for answered, pending in reports.waits.items():
         if key in pending:

@@ -373,6 +373,9 @@ class ServerShell:
         tasks.start_soon(disks.run)
         tasks.start_soon(self._keys.run, disks.report_failed_write)
         tasks.start_soon(self._saved_settings.run)
+        tasks.start_soon(
+            self._readers.announce_failures, lambda: self._upward.ask(operations.SETTINGS_FAILED.name, b"")
+        )
         tasks.start_soon(self._writes.run, disks.report_failed_write)
         on_problem = functools.partial(self._listener_warning.set_problem, "keys")
         tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket), on_problem)

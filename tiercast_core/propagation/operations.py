@@ -212,6 +212,7 @@ LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (SenderKind.PEER, *_UPWARD)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, _COORDINATOR)
 SECRET = Operation(requests.SECRET, bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
 SITE_REVISION = Operation("servers.revision", bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
+SETTINGS_FAILED = Operation("settings.failed", _Empty, _Empty, (SenderKind.RELAY_CHILD,), _COORDINATOR, since=14)
 KV_WRITE = Operation(
     "kv.write",
     key_messages.Write,

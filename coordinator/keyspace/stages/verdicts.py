@@ -101,11 +101,21 @@ class StageEvaluator:
         """When the list of clients was first complete. Processes that report later do not delay the stage."""
         self._suspects: set[record.Witness] | None = None
         """In the last stage, the suspects at the moment when all other witnesses had first passed."""
+        self.due_at = now + self._stage_s
+        """When the programs that ran with the change at the last observation will have run for long enough."""
 
-    def observe(self, seen: observations.Observation, now: float) -> Verdict:
+    def find_veto(self, seen: observations.Observation, now: float) -> Verdict | None:
+        """Return why the change must go back. Unlike `observe`, this needs only a part of the programs."""
+        return self._find_veto(self._take_in(seen, now), now)
+
+    def _take_in(self, seen: observations.Observation, now: float) -> _Programs:
         programs = self._group(seen)
         failing = (one for own in programs.values() for one in own if self._find_failures(one, now))
         self._crashing -= set(map(seen.identify_program, failing))
+        return programs
+
+    def observe(self, seen: observations.Observation, now: float) -> Verdict:
+        programs, self.due_at = self._take_in(seen, now), self._began_at + self._stage_s
         roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
         removed = self._roles - roles - programs.keys()
         self._add_successors({one.site for one in self._witnesses if one.digest in removed}, programs)
@@ -242,9 +252,11 @@ class StageEvaluator:
         after_restart_s = max(self._stage_s, limits.PROBATION_S)
         up_s = _find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
+            self.due_at = max(self.due_at, now + after_restart_s - up_s)
             return Status.RESTARTED
-        if not is_own or accepted_s >= (after_restart_s if one.restarts else self._stage_s):
+        if not is_own or (left_s := (after_restart_s if one.restarts else self._stage_s) - accepted_s) <= 0:
             return Status.PASSED
+        self.due_at = max(self.due_at, seen.requested_at + left_s - unseen_s)
         return Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
 
     def _extend_deadline(

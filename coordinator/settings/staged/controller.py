@@ -1,8 +1,13 @@
 """Drives the staged changes. One controller follows their programs, and another one the other writes to their folders,
 so that a slow site never delays an urgent fix.
+
+A change asks its programs when its record changes, when the stage can pass at the earliest, and at intervals. A
+rejection does not wait for the next round, because `notice_failure` asks the one site at once.
 """
 
-from collections.abc import Collection
+import contextlib
+import itertools
+from collections.abc import Collection, Iterator
 from typing import Final
 
 import anyio
@@ -10,6 +15,7 @@ import anyio
 from coordinator.keys import site_changes
 from coordinator.keyspace.stages import observations, record, starts, verdicts
 from coordinator.request import context
+from coordinator.settings import server_readers
 from coordinator.settings.staged import steps, surveys
 from tiercast import errors
 from tiercast.api import staged_changes
@@ -19,6 +25,8 @@ from tiercast_core.propagation.keys import turns
 
 POLL_S: Final = 0.5  # between two rounds of requests to the servers of a stage
 SERVERS_PER_S: Final = 200  # a larger stage is asked less often
+LEAST_PAUSE_S: Final = 0.05
+NOTICED_SITES: Final = 10  # in one round of requests after failures; one rejection is enough
 WRITES_S: Final = 0.1  # between two checks for other writes, which need no I/O while there are none
 PROBLEM_S: Final = 1.0  # the same, for a change that has ended
 
@@ -34,6 +42,27 @@ class _Run:
         self.start: starts.StageStart | None = None
         self.invalid_sites: Collection[str] = ()
         """The sites that would keep their old values."""
+        self.failed_sites: set[str] = set()
+        """The sites, or `record.CLIENTS`, that have announced a failure and have not been asked since."""
+        self.failed, self.is_outdated = anyio.Event(), False
+        self._waits: set[anyio.CancelScope] = set()
+
+    @contextlib.contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Leave the block as soon as the record is outdated. A step, which writes, must not be inside."""
+        with anyio.CancelScope() as scope:
+            self._waits.add(scope)
+            if self.is_outdated:
+                scope.cancel()
+            try:
+                yield
+            finally:
+                self._waits.remove(scope)
+
+    def outdate(self) -> None:
+        self.is_outdated = True
+        for scope in self._waits:
+            scope.cancel()
 
 
 class _Progress:
@@ -92,44 +121,105 @@ async def _check_writes(ctx: context.RequestContext, folder: bytes) -> None:
 # --- programs ---------------------------------------------------------------------------------------------------------
 
 
-async def follow_programs(ctx: context.RequestContext) -> float | None:
+async def follow_programs(ctx: context.RequestContext) -> None:
+    """Keep tasks for the present record of each running change, until no change is running."""
     if (space := ctx.kv) is None:
-        return None
-    await space.load_schemas()
+        return
     runs = ctx.component(_Progress).runs
-    running = {folder: stored for folder, stored in space.owned.staged.items() if stored.is_running}
-    for folder in runs.keys() - running.keys():
-        del runs[folder]
+    runs.clear()
+    await space.load_schemas()
     async with anyio.create_task_group() as tasks:
-        for folder, stored in running.items():
-            if folder not in runs or runs[folder].stored.revision != stored.revision:
-                runs[folder] = _Run(stored, ctx.clock.monotonic(), ctx.clock.wall())
-            runs[folder].stored = stored  # all records are read again if another folder becomes owned
-            tasks.start_soon(_try_to_advance, ctx, folder, runs[folder])
-    sites = {site for one in running.values() for site in one.change.reached_sites}
-    servers = sum(one.site in sites for one in ctx.convergence.targets.values()) if sites else 0
-    return max(POLL_S, servers / SERVERS_PER_S) if running else None
+        while True:
+            changed = ctx.notifier.next_change()
+            running = {folder: one for folder, one in space.owned.staged.items() if one.is_running and ctx.is_writable}
+            for folder, run in list(runs.items()):
+                if folder not in running or running[folder].revision != run.stored.revision:
+                    runs.pop(folder).outdate()
+            if not running:
+                return
+            for folder, stored in running.items():
+                if folder not in runs:
+                    runs[folder] = _Run(stored, ctx.clock.monotonic(), ctx.clock.wall())
+                    tasks.start_soon(_follow_stage, ctx, runs[folder])
+                    tasks.start_soon(_follow_failures, ctx, runs[folder])
+                runs[folder].stored = stored  # all records are read again if another folder becomes owned
+            with anyio.move_on_after(POLL_S):
+                await changed.wait()
 
 
-async def _try_to_advance(ctx: context.RequestContext, folder: bytes, run: _Run) -> None:
+def notice_failure(ctx: context.RequestContext, site: str) -> None:
+    """Take the hint that a program at a site, or among `record.CLIENTS`, has rejected settings or has failed."""
+    for run in ctx.component(_Progress).runs.values():
+        change = run.stored.change
+        if change.is_in_last_stage if site == record.CLIENTS else site in change.reached_sites:
+            run.failed_sites.add(site)
+            run.failed.set()
+
+
+async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
+    hold_s = server_readers.HOLD_S  # the stage time of a program begins when its answer is known
+    while not run.is_outdated:
+        asked_at = ctx.clock.monotonic()
+        with _logging_errors(run):
+            try:
+                await (_watch(ctx, run, run.evaluator, hold_s) if run.evaluator else _prepare(ctx, run))
+            except steps.REFUSALS as error:
+                verdict = verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message)
+                await _conclude(ctx, run, verdict)
+        with run.waiting():
+            await anyio.sleep(_find_pause_s(ctx, run, asked_at))
+        hold_s = 0.0
+
+
+def _find_pause_s(ctx: context.RequestContext, run: _Run, asked_at: float) -> float:
+    sites, known = set(run.stored.change.reached_sites), ctx.convergence
+    connected = (known.targets.get(server) for server, facts in known.facts.items() if facts.links)
+    interval_s = max(POLL_S, sum(one is not None and one.site in sites for one in connected) / SERVERS_PER_S)
+    due_s = (due_at := run.evaluator.due_at if run.evaluator else asked_at) - ctx.clock.monotonic()
+    # A round shortly before the stage can pass would delay the round that lets it pass.
+    return max(due_s, LEAST_PAUSE_S) if due_at > asked_at and due_s < 1.5 * interval_s else interval_s
+
+
+async def _follow_failures(ctx: context.RequestContext, run: _Run) -> None:
+    while (evaluator := run.evaluator) and not run.is_outdated:
+        with run.waiting():
+            await run.failed.wait()
+        run.failed = anyio.Event()
+        while sites := list(itertools.islice(run.failed_sites, NOTICED_SITES)):
+            run.failed_sites.difference_update(sites)
+            with _logging_errors(run):
+                seen = await _observe(ctx, run, sites, includes_clients=record.CLIENTS in sites)
+                if seen and (veto := evaluator.find_veto(seen, ctx.clock.monotonic())):
+                    await _conclude(ctx, run, veto)
+            with run.waiting():
+                await anyio.sleep(len(sites) / SERVERS_PER_S)
+
+
+@contextlib.contextmanager
+def _logging_errors(run: _Run) -> Iterator[None]:
     try:
-        try:
-            await (_watch(ctx, run, run.evaluator) if run.evaluator else _prepare(ctx, run))
-        except steps.REFUSALS as error:
-            await _conclude(ctx, run, verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message))
+        yield
     except errors.TiercastError as error:
-        _LOG.warning("cannot advance a staged change", folder=upward_keys.format_key(folder), reason=error.message)
+        folder = upward_keys.format_key(run.stored.change.prefix.encode())
+        _LOG.warning("cannot advance a staged change", folder=folder, reason=error.message)
 
 
-async def _observe(ctx: context.RequestContext, run: _Run, sites: list[str]) -> observations.Observation:
+async def _observe(
+    ctx: context.RequestContext, run: _Run, sites: list[str], *, includes_clients: bool, hold_s: float = 0.0
+) -> observations.Observation | None:
+    """Return None if the record changes in the meantime."""
     change = run.stored.change
-    question = surveys.Question(change.prefix, run.stored.revision, sites, includes_clients=change.is_in_last_stage)
-    return await surveys.observe(ctx, question._replace(canary_s=turns.canary_time_s(change.stage_s)))
+    canary_s = turns.canary_time_s(change.stage_s)
+    with run.waiting():
+        return await surveys.observe(
+            ctx, surveys.Question(change.prefix, run.stored.revision, sites, hold_s, includes_clients, canary_s)
+        )
 
 
-async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator) -> None:
-    seen = await _observe(ctx, run, run.stored.change.reached_sites)
-    await _conclude(ctx, run, evaluator.observe(seen, ctx.clock.monotonic()))
+async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator, hold_s: float) -> None:
+    change = run.stored.change
+    if seen := await _observe(ctx, run, change.reached_sites, includes_clients=change.is_in_last_stage, hold_s=hold_s):
+        await _conclude(ctx, run, evaluator.observe(seen, ctx.clock.monotonic()))
 
 
 async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Verdict) -> None:
@@ -162,7 +252,9 @@ async def _prepare(ctx: context.RequestContext, run: _Run) -> None:
             outcome = (await steps.evaluate(ctx, change.prefix.encode(), own.new)).outcome
         run.start = starts.StageStart(own, await surveys.find_differences(outcome), clock.monotonic(), clock.wall())
         run.invalid_sites = outcome.table.invalid_sites
-    seen = await _observe(ctx, run, [*change.reached_sites, *change.stages[change.stage - 1].sites])
+    sites = [*change.reached_sites, *change.stages[change.stage - 1].sites]
+    if (seen := await _observe(ctx, run, sites, includes_clients=change.is_in_last_stage)) is None:
+        return None
     step = run.start.observe(seen._replace(invalid_sites=run.invalid_sites), clock.monotonic(), clock.wall())
     return await (_deliver(ctx, run, step) if isinstance(step, record.Record) else _conclude(ctx, run, step))
 

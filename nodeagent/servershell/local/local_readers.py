@@ -3,14 +3,14 @@ programs when the coordinator asks.
 
 Invariants:
 
-- A report causes no traffic beyond the server.
+- A report causes no traffic beyond the server, except for one empty request after a new failure.
 - A program reports only for a folder that its user may read, and only for a role that runs as that user.
 """
 
 import collections
 import itertools
 import pathlib
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import NamedTuple, Protocol
 
 import anyio
@@ -33,6 +33,7 @@ RECOUNT_S = 0.25  # how soon a waiting request notices that a process has ended
 WAIT_S = 5.0  # a waiting request occupies one of the few places on the site's connection
 LISTED = 200  # programs in one response
 ENDED = 8  # further programs in one response, which have failed and have no process
+ANNOUNCE_S = 0.25  # between two announcements of failures
 NOTICE_S = 2.0  # for a program to read new keys, and to withdraw the problem of a rejection
 
 
@@ -123,6 +124,18 @@ class LocalReaders:
             self._expect(placed.name, prefix, _Expected(now))
         self._reported.set()
         self._reported = anyio.Event()
+
+    async def announce_failures(self, announce: Callable[[], Awaitable[object]]) -> None:
+        """Call `announce` after new failures, so that a staged change can go back at once. A lost announcement costs
+        only time, because the coordinator also asks at intervals.
+        """
+        announced = 0
+        while True:
+            while self._table.failures == announced:
+                await self._reported.wait()
+            announced = self._table.failures
+            await announce()
+            await anyio.sleep(ANNOUNCE_S)
 
     def _expect(self, name: str, prefix: str, expected: _Expected) -> None:
         self._expected[name, prefix] = expected

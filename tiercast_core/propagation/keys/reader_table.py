@@ -193,6 +193,8 @@ class Table:
         """A host or a set is known for as long as one of its entries is."""
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
+        self.failures = 0
+        """Counts the reports that tell of a new rejection, or come from the successor of a process that has failed."""
 
     def report(self, account: str, ack: readers.Ack, now: float, connection: str = "", session: int = 0) -> Key:
         """Record a report, and return the key of its reader. Only an agent knows the `session` of the process."""
@@ -218,6 +220,8 @@ class Table:
                 host.on_end(key, ack, entry.first_reported_at, now)
             if replicas is not None:
                 replicas.report(key, ack, now, expected_until)
+            fault = _find_fault(ack)
+            self.failures += bool(fault or host.failures) if old is None else fault not in {(), _find_fault(old.ack)}
         return key
 
     def _count_start(
@@ -371,6 +375,11 @@ def _failed_start(ack: readers.Ack, old: Entry | None, last: Entry | None, now: 
     if old is not None and old.ack.revision == ack.rejected:
         entry.required_s = backoff.proof_s(now - old.using_since, REPORT_DELAY_S)
     return entry
+
+
+def _find_fault(ack: readers.Ack) -> tuple[object, ...]:
+    fault = ack.rejected, ack.callback_error, ack.closed and ack.reason
+    return fault if any(fault) else ()
 
 
 def _end_process(key: Key, entry: Entry, now: float) -> None:
