@@ -297,11 +297,12 @@ class Client:
         secrets: str | None = None,
         ignore_unknown: bool = False,
         secret_cache: str | os.PathLike[str] | None = None,
+        allow_empty: bool = False,
     ) -> live.Settings[_T]:
         """The asyncio form of `tiercast.Client.settings`. `on_change` runs in the event loop, and may be `async`."""
         owner = self.blocking
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
-        source = sources.Store(lambda: owner._api, prefix, secrets, secret_cache)
+        source = sources.Store(lambda: owner._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         settings = live.Settings(owner, source, converter, cache)
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings
@@ -374,9 +375,12 @@ class Local:
         cache: str | os.PathLike[str] | None = None,
         on_change: Callable[[_T], object] | None = None,
         ignore_unknown: bool = False,
+        allow_empty: bool = False,
     ) -> live.Settings[_T]:
         """The asyncio form of `tiercast.Local.settings`. `on_change` runs in the event loop, and may be `async`."""
-        settings = local.create_settings(self.blocking, prefix, model, cache, ignore_unknown=ignore_unknown)
+        settings = local.create_settings(
+            self.blocking, prefix, model, cache, ignore_unknown=ignore_unknown, allow_empty=allow_empty
+        )
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings
 

@@ -131,6 +131,7 @@ class Client:
         secrets: str | None = None,
         ignore_unknown: bool = False,
         secret_cache: str | os.PathLike[str] | None = None,
+        allow_empty: bool = False,
     ) -> live.Settings[_M]:
         """Read a folder of keys as a dataclass, a msgspec struct or a pydantic model, and keep the result's `current`
         up to date. After an invalid change and during an outage, `current` keeps the last valid settings.
@@ -140,10 +141,11 @@ class Client:
 
         The secrets in the folder `secrets` fill the fields of the same names. Only the file `secret_cache` keeps them,
         unencrypted and together with the keys. With `ignore_unknown`, a model that forbids unknown fields does not get
-        the keys for which it has no field.
+        the keys for which it has no field. A folder without keys is invalid, except with `allow_empty` or on a
+        development server.
         """
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
-        source = sources.Store(lambda: self._api, prefix, secrets, secret_cache)
+        source = sources.Store(lambda: self._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         settings = live.Settings(self, source, converter, cache)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings

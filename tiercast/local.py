@@ -62,13 +62,14 @@ class Local:
         cache: str | os.PathLike[str] | None = None,
         on_change: Callable[[_M], object] | None = None,
         ignore_unknown: bool = False,
+        allow_empty: bool = False,
     ) -> live.Settings[_M]:
         """Like `Client.settings`, for a folder of published keys. Raises `UsageError` unless the whole folder is
         published to this server, and `NotAllowedError` unless the program's user may read all of it.
 
         In a role's main command, the program needs no `cache` to start with its last valid settings.
         """
-        settings = create_settings(self, prefix, model, cache, ignore_unknown=ignore_unknown)
+        settings = create_settings(self, prefix, model, cache, ignore_unknown=ignore_unknown, allow_empty=allow_empty)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings
 
@@ -128,10 +129,16 @@ class Local:
 
 
 def create_settings(
-    client: Local, prefix: str, model: type[_M], cache: str | os.PathLike[str] | None, *, ignore_unknown: bool
+    client: Local,
+    prefix: str,
+    model: type[_M],
+    cache: str | os.PathLike[str] | None,
+    *,
+    ignore_unknown: bool,
+    allow_empty: bool,
 ) -> live.Settings[_M]:
     converter = models.Model(model, ignore_unknown=ignore_unknown)
-    source = sources.Published(client.path, prefix, f"{model.__module__}.{model.__qualname__}")
+    source = sources.Published(client.path, prefix, f"{model.__module__}.{model.__qualname__}", allow_empty=allow_empty)
     if cache is None and (folder := os.environ.get(cache_file.FOLDER_VARIABLE)):
         kept = pathlib.Path(folder, f"{cache_file.file_name(source.reader)}.json")
         return live.Settings(client, source, converter, kept, caches_for_outages=False)

@@ -21,7 +21,7 @@ from coordinator.store import commands, port
 from coordinator.store import watch as store_watch
 from tiercast import errors
 from tiercast.api import kv as kv_types
-from tiercast.common import key_names, limits
+from tiercast.common import key_names, limits, settings
 from tiercast_core import effects
 from tiercast_core.document import published_keys
 from tiercast_core.support import rate_limit
@@ -180,6 +180,7 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
         more=more,
         reporters=reporters,
         overriding_sites=access.count_overriding_sites(prefix, is_prefix=not exact) or msgspec.UNSET,
+        is_development=(not exact and settings.is_development_server()) or msgspec.UNSET,
     )
 
 

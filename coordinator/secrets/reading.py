@@ -44,7 +44,8 @@ async def read_folder(
             raise _lost(name)
         values.append(secrets.Value(name, version.number, secret_values.value_of(payload)))
     await _audit(ctx, caller, versions)
-    return secrets.Folder(state=state, values=tuple(values), withheld=withheld)
+    removed = {*await records.list_removed(ctx, request.prefix, 2 * FOLDER_SECRETS)} - {*versions, *withheld}
+    return secrets.Folder(state=state, values=tuple(values), withheld=withheld, removed=tuple(sorted(removed)))
 
 
 def check_may_read(person: accounts.Person, prefix: str) -> None:

@@ -18,6 +18,8 @@ from tiercast import errors
 from tiercast_core.trust import secret_values
 
 VALUES = b"/private/secrets/values/"
+REMOVED = b"/private/secrets/removed/"
+"""An empty key for each name whose secret has ever been removed."""
 
 
 class Lock:
@@ -72,7 +74,15 @@ def delete_versions(versions: Collection[secret_index.Version]) -> tuple[command
 
 
 def delete(secret: secret_index.Secret) -> tuple[commands.Operation, ...]:
-    return (commands.delete(secret_index.PREFIX + secret.name.encode()), *delete_versions(secret.versions))
+    name = secret.name.encode()
+    mark = commands.put(REMOVED + name, b"")
+    return (commands.delete(secret_index.PREFIX + name), mark, *delete_versions(secret.versions))
+
+
+async def list_removed(ctx: context.RequestContext, prefix: str, limit: int) -> list[str]:
+    """Return the first names with this prefix whose secrets have been removed. They may have been set again."""
+    items = (await ctx.store.scan(REMOVED + prefix.encode(errors="replace"), limit=limit)).items
+    return [item.key.removeprefix(REMOVED).decode() for item in items]
 
 
 def _value_prefix(pin: str) -> bytes:

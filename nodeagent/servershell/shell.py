@@ -782,7 +782,7 @@ class ServerShell:
                 resumes=wanted.resumes,
             )
         )
-        inherited = {name: os.environ[name] for name in (settings.QUICK_READINESS,) if name in os.environ}
+        inherited = {name: os.environ[name] for name in fork_protocol.INHERITED if name in os.environ}
         return effects.Command(
             argv=fork_protocol.argv("node", str(spec_path)),
             environment={**fork_protocol.ENVIRONMENT, **inherited, **orphans.marker_variables(directory)},

@@ -16,7 +16,8 @@ compatible between releases.
 import sys
 
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
-"""The environment of the fork server and of every worker process, which inherits only `QUICK_READINESS`."""
+"""The environment of the fork server and of every worker process, apart from `INHERITED`."""
+INHERITED = ("TIERCAST_QUICK_READINESS", "TIERCAST_DEVELOPMENT")
 COMMAND = "fork-server"
 FORKED, PROCEED = b"f", b"p"
 MESSAGE_BYTES = 32 * 1024  # a command contains four paths

@@ -91,6 +91,8 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     """If some of the keys are reported keys, their servers."""
     overriding_sites: int | msgspec.UnsetType = msgspec.UNSET
     """The number of sites that have their own values for the requested keys, if there are any."""
+    is_development: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set by a development server, on which a program may start with its defaults."""
 
 
 class _Change(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -528,6 +530,8 @@ class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
     age_s: float
     """The seconds since the coordinator last confirmed that the server's copy of the keys was current."""
     items: tuple[Item, ...] = ()
+    is_development: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set by a development server, on which a program may start with its defaults."""
 
 
 class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):

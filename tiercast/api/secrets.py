@@ -143,6 +143,8 @@ class Folder(msgspec.Struct, frozen=True, kw_only=True):
     """Null if `state` is the one that the caller already knows."""
     withheld: tuple[str, ...] = ()
     """The secrets in the folder that single sign-on or a receiver of notifications uses."""
+    removed: tuple[str, ...] = ()
+    """With `values`, the secrets that the folder has had, and for which a program must not use a default."""
 
 
 class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

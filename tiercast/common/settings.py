@@ -7,6 +7,7 @@ too, so this module uses msgspec instead of the heavier pydantic.
 
 import enum
 import hashlib
+import os
 import pathlib
 import shlex
 from collections.abc import Mapping
@@ -19,6 +20,8 @@ from tiercast.common import limits, redaction
 PREFIX = "TIERCAST_"
 QUICK_READINESS = "TIERCAST_QUICK_READINESS"
 """The variable with which a server agent watches new programs only briefly, for development and tests."""
+DEVELOPMENT = "TIERCAST_DEVELOPMENT"
+"""The variable that `tiercast dev` gives its own server agent and worker processes."""
 
 
 SOCKETS = ("shell", "view", "store")
@@ -68,6 +71,10 @@ def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None 
 def variable(environment: Mapping[str, str], name: str) -> str:
     """Return an environment variable without any Windows line ending, or an empty string if it is not set."""
     return environment.get(name, "").strip("\r\n")
+
+
+def is_development_server() -> bool:
+    return variable(os.environ, DEVELOPMENT) == "1"
 
 
 class ServerDirectoryLayout:

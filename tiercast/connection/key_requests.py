@@ -119,7 +119,7 @@ async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.
         await cursor.advance(send)
     read = [page for page, _body in cursor.take()]
     items = tuple(item for page in read for item in page.items)
-    return kv.Ranged(revision=read[0].revision, items=items, overriding_sites=read[0].overriding_sites)
+    return msgspec.structs.replace(read[0], items=items, more=False, reporters=msgspec.UNSET)
 
 
 def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:

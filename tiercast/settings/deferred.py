@@ -20,6 +20,8 @@ class DeferredSettings(live.Settings[_M]):
     following snapshots, for as long as they have equal settings. Only `save` waits, for the disk.
     """
 
+    _ALLOW_EMPTY = "--allow-empty"
+
     def __init__(
         self, source: sources.Source, converter: live.Converter[_M], cache: str | os.PathLike[str] | None, program: str
     ) -> None:
@@ -143,6 +145,8 @@ def _are_equal(one: live.Converted[_M] | None, other: live.Converted[_M] | None)
 
 class OneOffSettings(live.Settings[_M]):
     """The settings of a program that nobody watches, so that they never count as good."""
+
+    _ALLOW_EMPTY = "--allow-empty"
 
     def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
         return self._to_converted(contents.last_read) if contents.last_read else super()._take_cache(contents)

@@ -91,6 +91,8 @@ class _Process:
 class Settings(closable.Closable, Generic[_M]):
     """The settings in a folder of keys, which a background thread keeps current until `close` is called."""
 
+    _ALLOW_EMPTY = "allow_empty=True"
+
     def __init__(
         self,
         client: object,
@@ -162,9 +164,6 @@ class Settings(closable.Closable, Generic[_M]):
             if isinstance(error, models.InvalidSettingsError):
                 self._process.get().reporter.close(has_failed=True)
             raise
-        assert self._state is not None
-        if self._state.snapshot.secrets.prefix and (defaults := list(secret_defaults.find(self._state.settings))):
-            _LOG.warning("these passwords of %s have no secret, and use a default: %s", self.prefix, _listed(defaults))
         self._on_change, self._is_running = on_change, True
         _started.add(self)
         self._start_thread()
@@ -313,28 +312,43 @@ class Settings(closable.Closable, Generic[_M]):
     def _convert_change(self, old: Converted[_M] | None, snapshot: sources.Snapshot) -> Converted[_M]:
         """Convert the successor of a snapshot. A running program keeps a removed secret instead of its default."""
         if old is None:
-            return Converted(self._convert(snapshot), snapshot)
+            return self._to_converted(snapshot)
         previous = old.snapshot.secrets
         if old.snapshot.keys == snapshot.keys and previous.has_same_origin(snapshot.secrets):
             return Converted(old.settings, msgspec.structs.replace(snapshot, secrets=previous))
         settings, uses = self._convert(snapshot), self._converter.uses
-        if not previous.texts:
-            return Converted(settings, snapshot)
-        texts = {name: text or "" for name, text in snapshot.texts.items() if uses(name)}
+        texts = {name: text or "" for name, text in snapshot.texts.items() if previous.texts and uses(name)}
         declared = filter(self._converter.declares, previous.texts)  # only a field can have a default
         removed = {name: previous.texts[name] or "" for name in declared if name not in texts}
         if kept := secret_defaults.replaced(settings, texts, removed, self._converter.convert):
-            if not self._is_running:
-                _LOG.warning("these secrets have been removed, so the program uses defaults: %s", _listed(kept))
-                return Converted(settings, snapshot)
             snapshot = msgspec.structs.replace(snapshot, secrets=snapshot.secrets.keeping(previous, kept))
             settings = self._convert(snapshot)
-        return Converted(settings, snapshot)
+        return self._reject_defaults(Converted(settings, snapshot))
+
+    def _reject_defaults(self, new: Converted[_M]) -> Converted[_M]:
+        """Raise `InvalidSettingsError` if defaults stand in for a whole folder or for a password."""
+        source, secrets = self._source, new.snapshot.secrets
+        has_keys = any(text != "" or name[-1:] not in {"", "/"} for name, text in new.snapshot.keys.items())
+        defaults = list(secret_defaults.find(new.settings)) if secrets.prefix and not source.is_development else []
+        if secrets.removed and not (defaults or self._is_running):
+            texts = {name: text or "" for name, text in new.snapshot.texts.items() if self._converter.uses(name)}
+            removed = [name for name in secrets.removed if name not in texts and self._converter.declares(name)]
+            defaults = secret_defaults.find_removed(new.settings, texts, removed, self._converter.convert)
+        is_new = source.starts_empty and not (self._state and self._state.snapshot.keys)
+        if not (has_keys or is_new or source.allows_empty or source.is_development):
+            reason = f"the folder has no keys (see {self._ALLOW_EMPTY})"
+            hint = f"check the prefix, or give {self._ALLOW_EMPTY} to run without keys"
+        elif defaults:
+            reason = f"a default would replace a missing secret ({_listed([secrets.prefix + one for one in defaults])})"
+            hint = "set the secret with `tiercast secret put`, or give the field the default None"
+        else:
+            return new
+        raise models.InvalidSettingsError(f"invalid settings in {self.prefix}: {reason}", hint=hint, report=reason)
 
     def _log_removal(self, secrets: sources.Secrets) -> None:
         """The program has taken the keys, so it reports no rejection. Its versions show that it keeps a secret."""
         reason = f"a default would replace a removed secret ({_listed([secrets.prefix + one for one in secrets.kept])})"
-        hint = "set the secret again, or restart the program to use the default"
+        hint = "set the secret again, or give the field the default None"
         error = models.InvalidSettingsError(f"invalid settings in {self.prefix}: {reason}", hint=hint)
         self._log_error(error, "keeping the secret's last value")
 
@@ -400,8 +414,8 @@ class Settings(closable.Closable, Generic[_M]):
     def _warn_of_defaults(self, texts: sources.Texts, previous: sources.Texts | None) -> None:
         """Log the usual reasons why a field has its default although somebody has meant to set it."""
         names = key_tree.drop_placeholders({name: text or "" for name, text in texts.items()}).keys()
-        if not texts:
-            _LOG.warning("there are no keys in %s, so every setting has its default", self.prefix)
+        if not texts and self._source.is_development and not self._source.allows_empty:
+            _LOG.warning("there are no keys in %s, which only a development server allows", self.prefix)
         elif deleted := sorted(filter(self._converter.uses, (previous or {}).keys() - texts.keys())):
             _LOG.warning("these settings have been deleted from %s: %s", self.prefix, _listed(deleted))
         if unused := sorted(name for name in names - (previous or {}).keys() if not self._converter.uses(name)):
@@ -430,7 +444,7 @@ class Settings(closable.Closable, Generic[_M]):
         return self._to_converted((*contents.recent, contents.good)[0])
 
     def _to_converted(self, snapshot: sources.Snapshot) -> Converted[_M]:
-        return Converted(self._convert(snapshot), snapshot)
+        return self._reject_defaults(Converted(self._convert(snapshot), snapshot))
 
 
 def _listed(names: list[str]) -> str:

@@ -5,7 +5,7 @@ It compares instances instead of reading a schema, which shows neither default f
 
 import contextlib
 import dataclasses
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -13,6 +13,7 @@ import msgspec
 from tiercast import errors
 
 _DEPTH = 32  # an instance may refer to itself
+_STAND_IN = "1" * 16  # for a secret whose value is unknown; it suits texts, numbers and base64
 
 
 def replaced(
@@ -35,6 +36,20 @@ def replaced(
     return names
 
 
+def find_removed(
+    settings: object, texts: Mapping[str, str], names: Sequence[str], convert: Callable[[Mapping[str, str]], object]
+) -> list[str]:
+    """Like `replaced`, for secrets whose values are unknown."""
+    by_attribute = {name for name in names if _has_value(settings, name.split("/"))}
+    return sorted(by_attribute.union(replaced(settings, texts, dict.fromkeys(names, _STAND_IN), convert)))
+
+
+def _has_value(value: object, path: Sequence[str]) -> bool:
+    for name in path:
+        value = _children(value).get(name)
+    return not (value is None or value is msgspec.UNSET or _is_empty_text(value) or value in ((), [], {}))
+
+
 def _has_lost_value(old: object, new: object, depth: int) -> bool:
     if new is None or new is msgspec.UNSET:
         return old is not new
@@ -54,9 +69,9 @@ def _is_empty_text(value: Any) -> bool:  # noqa: ANN401 a text, or a secret type
 
 
 def find(value: object, path: tuple[str, ...] = (), *, is_default: bool = False) -> Iterator[str]:
-    """Yield the attributes whose type is a secret one, such as `SecretStr`, and which have their default."""
+    """Yield the attributes of a secret type, such as `SecretStr`, that have a default which is not empty."""
     if is_default and hasattr(value, "get_secret_value"):
-        yield "/".join(path)
+        yield from () if _is_empty_text(value) else ("/".join(path),)
     elif len(path) < _DEPTH:
         defaults = _fields_with_default(value)
         for name, child in _children(value).items():

@@ -40,6 +40,8 @@ class Secrets(msgspec.Struct, frozen=True):
     versions: dict[str, int] = {}
     kept: tuple[str, ...] = ()
     """The names in `texts` whose secrets have been removed, and which the program keeps instead of a default."""
+    removed: tuple[str, ...] = ()
+    """The names whose secrets have been removed at any time."""
 
     def __repr__(self) -> str:
         return f"Secrets({sorted(self.texts)})"
@@ -81,12 +83,17 @@ class Store:
         prefix: str,
         secrets_prefix: object,
         secret_cache: str | os.PathLike[str] | None = None,
+        *,
+        allow_empty: bool = False,
     ) -> None:
         if secrets_prefix is not None and not (isinstance(secrets_prefix, str) and secrets_prefix.strip("/")):
             raise errors.UsageError("the folder of secrets must have a name", hint="name a folder such as shop/")
         if secret_cache is not None and secrets_prefix is None:
             raise errors.UsageError("a cache for secrets needs a folder of secrets", hint="name the folder of secrets")
         self.prefix, self.has_secrets = _absolute_folder(prefix), secrets_prefix is not None
+        self.allows_empty, self.starts_empty, self.is_development = allow_empty, False, False
+        self.starts_empty = False
+        """Whether the folder may be empty until the program has had keys."""
         self.send_report: reports.Send | None = lambda ack: reports.send_ack(get_api(), ack)
         self._get_api, self._secrets_prefix = get_api, str(secrets_prefix).removesuffix("/") + "/"
         self.secret_cache = (
@@ -116,6 +123,7 @@ class Store:
     async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Snapshot:
         api = self._get_api().on(runtime) if retry else self._get_api().on(runtime).once()
         found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
+        self.is_development = bool(found.is_development)
         if found.overriding_sites and (notify := self.on_overrides):
             self.on_overrides = None
             notify(found.overriding_sites)
@@ -162,11 +170,12 @@ class Store:
                 _LOG.warning(message, wording.listing(found.withheld))
             if found.values == ():
                 _LOG.warning("there are no secrets in %s", prefix)
-            texts, versions = known.texts, known.versions
+            texts, versions, removed = known.texts, known.versions, known.removed
             if found.values is not None:
                 texts = {one.name.removeprefix(prefix): _decode(one.value) for one in found.values}
                 versions = {one.name.removeprefix(prefix): one.version for one in found.values}
-            self._known = Secrets(texts, withheld, prefix, found.state, versions)
+                removed = tuple(name.removeprefix(prefix) for name in found.removed)
+            self._known = Secrets(texts, withheld, prefix, found.state, versions, removed=removed)
             self._checked = keys, time.monotonic()
         return Snapshot(keys, revision, self._known)
 
@@ -174,12 +183,15 @@ class Store:
 class Published:
     """A folder in the published keys of the server agent at a socket."""
 
-    def __init__(self, socket_path: str, prefix: str, reader: str, role: str | None = None) -> None:
+    def __init__(
+        self, socket_path: str, prefix: str, reader: str, role: str | None = None, *, allow_empty: bool = False
+    ) -> None:
         """`reader` distinguishes the models with which the programs of one role read the same folder. By default, the
         reports name the role that has started this process.
         """
         self.prefix, self.place = _absolute_folder(prefix), socket_path
         self.reader, self.secret_cache = f"{self.prefix} {reader}", None
+        self.allows_empty, self.starts_empty, self.is_development = allow_empty, False, False
         self.send_report: reports.Send | None = reports.AgentReports(socket_path, self.reader, role).send
 
     async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Snapshot:  # noqa: ARG002 the agent is local
@@ -229,7 +241,9 @@ class Published:
         except (exceptions.UsageError, exceptions.NotAllowedError) as error:
             await agent.read(runtime, self.place, self.prefix, prefix=True)  # raises if no part is available
             raise type(error)(f"only a part of the folder is available: {error.message}", hint=error.hint) from None
-        return msgspec.json.decode(line, type=kv.LocalKeys).age_s > limits.STALE_S
+        found = msgspec.json.decode(line, type=kv.LocalKeys)
+        self.is_development = bool(found.is_development)
+        return found.age_s > limits.STALE_S
 
 
 Source = Store | Published

@@ -65,7 +65,7 @@ async def _describe_empty_folders(ctx: context.RequestContext, caller: context.C
                 empty.append(folder)
     findings = (
         ("there are no keys in {}, so a role with these `settings` waits until you write them", required & {*empty}),
-        ("there are no keys in {}, so a program that reads its settings there uses its defaults", {*empty} - required),
+        ("there are no keys in {}, so a program that reads its settings there cannot start", {*empty} - required),
         ("the plan has not checked that there are keys in {}, which you may not read", required & {*hidden}),
         (f"the plan checks only {CHECKED} folders, and not whether there are keys in {{}}", {*folders[CHECKED:]}),
     )

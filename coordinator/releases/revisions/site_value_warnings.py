@@ -121,7 +121,7 @@ async def _empty_folders(ctx: context.RequestContext, document: model.Document) 
         if empty:
             messages.append(
                 f"other sites have settings in {upward_keys.format_key(template)}, but there are none in "
-                f"{wording.listing(empty)}, so programs there would use their defaults; write them first with "
+                f"{wording.listing(empty)}, so programs there could not start; write them first with "
                 "`tiercast kv apply`, or use one folder for all sites with --sites"
             )
     return messages

@@ -83,7 +83,11 @@ class Reader:
         keys, allowed = self._copy.keys(self._copy.index_range(*selection.bounds)), selection.allowed()
         items = await _build_without_blocking(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
         return kv.LocalKeys(
-            generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
+            generation=current.generation,
+            revision=current.revision,
+            age_s=self._age_s(current),
+            items=items,
+            is_development=settings.is_development_server() or msgspec.UNSET,
         )
 
     def note_report(self, uid: int, pid: int, ack: readers.Ack) -> None:

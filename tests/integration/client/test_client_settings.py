@@ -136,15 +136,24 @@ def test_the_callback_gets_whole_transactions_and_outlives_its_own_errors(system
 
 
 def test_a_default_that_nobody_has_chosen_is_logged_and_other_keys_do_no_harm(client, caplog):
-    settings = client.settings("shop/", Pool)
-    assert "no keys" in warnings(caplog)[0]
+    settings = client.settings("shop/", Pool, allow_empty=True)
     with client.lock("shop/size"):
         revision = put(client, sise="7", limit="7", logo=b"\x89PNG")
         conditions.until(lambda: settings.revision >= revision)
         assert (settings.current, settings.error) == (Pool(limit=7), None)
     client.delete("shop/limit")
     conditions.until(lambda: settings.current == Pool())
-    assert [warning.rpartition(": ")[2] for warning in warnings(caplog)[1:]] == ["logo, sise", "limit"]
+    assert [warning.rpartition(": ")[2] for warning in warnings(caplog)] == ["logo, sise", "limit"]
+
+
+def test_an_empty_folder_neither_starts_a_program_nor_switches_it_to_its_defaults(client):
+    with pytest.raises(tiercast.InvalidSettingsError, match="allow_empty=True"):
+        client.settings("shpo/", Pool)
+    put(client, size="7")
+    with client.settings("shop/", Pool) as settings:
+        client.delete("shop/size")
+        assert isinstance(conditions.until(lambda: settings.error), tiercast.InvalidSettingsError)
+        assert settings.current == Pool(size=7)
 
 
 def test_the_cache_starts_a_program_during_an_outage_or_after_a_typo(system, client, tmp_path, caplog):

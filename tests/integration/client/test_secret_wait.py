@@ -57,6 +57,7 @@ def await_status(system, prefix, uses, unconfirmed=()):
 
 def test_a_wait_ends_when_the_program_has_the_password_or_has_failed_with_it(system, client):
     store(system, "shop/password", "first")
+    client.put("shop/user", "shop")
     with client.settings("shop/", Login, secrets="shop/", on_change=lambda new: 1 / (new.password != "zero")) as live:
         await_status(system, "shop/", ["current"])
         assert (put_and_wait(system, "shop/password", "second").returncode, live.current.password) == (0, "second")
@@ -68,6 +69,7 @@ def test_a_wait_ends_when_the_program_has_the_password_or_has_failed_with_it(sys
 def test_a_secret_that_was_removed_and_set_again_is_awaited_despite_its_version_number(system, client):
     gate = threading.Event()
     store(system, "till/password", "first")
+    client.put("till/user", "till")
     with client.settings("till/", Login, secrets="till/", on_change=lambda _login: gate.wait(conditions.EFFECT_S)):
         await_status(system, "till/", ["current"])
         system.request(base.Verb.SECRET_REMOVE, secrets.Remove(name="till/password"))

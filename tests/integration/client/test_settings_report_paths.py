@@ -45,7 +45,7 @@ def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monk
     monkeypatch.setattr(reports, "send_ack", send)
     monkeypatch.setattr(reports, "SPACING_S", 0.0)
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
-        reporter = client.settings("shop/", Pool)._process.get().reporter
+        reporter = client.settings("shop/", Pool, allow_empty=True)._process.get().reporter
         conditions.until(lambda: by_thread and reporter.watch and reporter.watch._stream)
         accepted = await_report(client.put("shop/size", "1"))
         monkeypatch.setattr(coordinator_readers, "_record", refuse_first)
@@ -110,6 +110,7 @@ def test_a_periodic_report_needs_a_response_only_while_nobody_reads_the_watch(tm
     monkeypatch.setattr(reports, "send_ack", send)
     monkeypatch.setattr(readers, "REPORT_S", 0.05)
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
+        client.put("shop/size", "0")
         settings = client.settings("shop/", Pool, on_change=lambda _pool: may_return.wait(direct_world.WITHIN_S))
         requests = system.service.requests
         # Any other frame takes the waiting reports along.

@@ -171,6 +171,7 @@ def errors_reported_with(sent, revision):
 
 
 def test_a_failed_callback_is_reported_by_its_type_until_one_succeeds(client, folder, sent):
+    client.put(f"{folder}size", "5")
     settings = client.settings(folder, Pool, on_change=lambda pool: 1 / pool.size)
     assert errors_reported_with(sent, client.put(f"{folder}size", "0")) == {"ZeroDivisionError"}
     assert (settings.current, settings.error) == (Pool(0), None)
@@ -185,7 +186,7 @@ def test_an_async_callback_delays_the_acknowledgement_but_not_the_settings(clien
             return 1 / pool.size
 
         gate = asyncio.Event()
-        with await aio.Client(client).settings(folder, Pool, on_change=resize) as settings:
+        with await aio.Client(client).settings(folder, Pool, on_change=resize, allow_empty=True) as settings:
             for size in (1, 0):
                 revision = client.put(f"{folder}size", str(size))
                 await asyncio.to_thread(conditions.until, lambda wanted=size: settings.current.size == wanted)
@@ -211,7 +212,7 @@ def test_no_call_waits_for_a_report(client, folder, monkeypatch):
 
     sent, gate = queue.SimpleQueue(), threading.Event()
     monkeypatch.setattr(reports, "send_ack", hang)
-    settings = client.settings(folder, Pool)
+    settings = client.settings(folder, Pool, allow_empty=True)
     first = sent.get(timeout=conditions.EFFECT_S)
     client.put(f"{folder}size", "2")
     conditions.until(lambda: settings.current.size == 2)
@@ -262,7 +263,7 @@ def test_each_worker_counts_once_and_none_remains_after_a_normal_exit(system, cl
         @dataclasses.dataclass
         class Pool:
             size: int
-        settings = tiercast.Client().settings("{folder}", Pool)
+        settings = tiercast.Client().settings("{folder}", Pool, allow_empty=True)
         subprocess.run("true", preexec_fn=lambda: os._exit(threading.active_count() - 1), check=True)
         multiprocessing.get_context("fork").Process(target=os.read, args=(os.dup(0), 1)).start()
         os.read(0, 1)
@@ -327,7 +328,7 @@ def test_a_worker_that_may_switch_to_greenlets_after_its_fork_follows_the_keys(
         class Pool:
             size: int
         client, seen = tiercast.Client(), []
-        settings = client.settings("{folder}", Pool, on_change={on_change})
+        settings = client.settings("{folder}", Pool, on_change={on_change}, allow_empty=True)
         if os.fork():
             sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
         faulthandler.dump_traceback_later(2 * conditions.EFFECT_S, exit=True)
@@ -351,7 +352,7 @@ def test_no_thread_of_the_settings_takes_a_signal_that_a_forked_worker_blocks(cl
         @dataclasses.dataclass
         class Pool:
             size: int
-        settings = tiercast.Client().settings("{folder}", Pool)
+        settings = tiercast.Client().settings("{folder}", Pool, allow_empty=True)
         if os.fork():
             sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
         def start(thread, start=threading.Thread.start):
@@ -401,7 +402,7 @@ def test_the_processes_of_a_validator_take_the_signal_that_their_worker_postpone
                 send_postponed_signal()
                 self.codes = set(codes)
         client = tiercast.Client()
-        settings = client.settings("{folder}", Pool)
+        settings = client.settings("{folder}", Pool, allow_empty=True)
         if os.fork():
             sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
         is_worker = True
@@ -419,7 +420,7 @@ def test_the_processes_of_a_validator_take_the_signal_that_their_worker_postpone
 
 def test_the_master_of_uwsgi_is_not_counted(client, folder, monkeypatch):
     monkeypatch.setattr(reports.threads, "is_in_uwsgi_master", lambda: True)
-    with client.settings(folder, Pool) as settings:
+    with client.settings(folder, Pool, allow_empty=True) as settings:
         assert (settings.current, settings._process.get().reporter.thread) == (Pool(), None)
 
 
@@ -470,6 +471,7 @@ def test_a_rotation_reaches_the_program_and_no_value_leaves_it(system, client, f
 
 def test_a_program_does_not_start_without_its_secrets(system, client, folder, tmp_path):
     cache = tmp_path / "cache"
+    client.put(f"{folder}size", "1")
     put_secret(system, f"{folder}password", PASSWORD)
     revealing_client(system, folder).settings(folder, Login, secrets=folder, cache=cache).close()
     offline = tiercast.Client(servers="https://127.0.0.1:1", ca=system.ca, token=system.world.token.text, retry=0)
@@ -519,6 +521,7 @@ async def refuse_as_without_a_leader(_verb, _data):
 
 
 def test_a_running_program_deletes_its_cache_for_secrets_when_its_token_is_revoked(system, folder, tmp_path, client):
+    client.put(f"{folder}size", "1")
     put_secret(system, f"{folder}password", PASSWORD)
     token = system.new_token("revoked", scopes=(f"kv:{folder}:r", f"reveal:{folder}"))
     with system.client(token).settings(folder, Login, secrets=folder, secret_cache=tmp_path / "secrets") as settings:
@@ -534,7 +537,8 @@ class Keys(pydantic.BaseModel):
     visitor: str | None = None
 
 
-def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(system, client, folder, caplog):
+def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(system, client, folder):
+    client.put(f"{folder}size", "2")
     for name in ("signing", "visitor"):
         put_secret(system, folder + name, PASSWORD)
     with client.settings(folder, Keys, secrets=folder) as settings:
@@ -547,9 +551,12 @@ def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(
         status = system.request(base.Verb.SECRET_STATUS, secrets.Query(prefix=folder))
         assert uses(status["programs"]) == [("signing", 1, "removed")]
 
-        caplog.clear()
-        client.settings(folder, Keys, secrets=folder).close()
-        assert f"these passwords of /kv/{folder} have no secret, and use a default: signing" in caplog.messages
+        for model in (Keys, dataclasses.make_dataclass("Plain", [("size", int), ("signing", str, "changeme")])):
+            with pytest.raises(tiercast.InvalidSettingsError, match=f"{folder}signing"):
+                client.settings(folder, model, secrets=folder)
+        revoked = dataclasses.make_dataclass("Revoked", [("size", int), ("visitor", str | None, None)])
+        with client.settings(folder, revoked, secrets=folder) as restarted:
+            assert restarted.current == revoked(1)
 
         put_secret(system, f"{folder}signing", "another horse")
         conditions.until(lambda: settings.error is None)
@@ -568,6 +575,7 @@ def test_a_program_with_an_old_password_is_awaited_and_named(system, client, fol
     gate, name = threading.Event(), f"{folder}password"
     for one in (name, f"{folder}unused"):
         put_secret(system, one, PASSWORD)
+    client.put(f"{folder}size", "1")
     reader = revealing_client(system, folder)
     with reader.settings(folder, Login, secrets=folder, on_change=lambda _login: gate.wait(conditions.EFFECT_S)):
         await_states(system, folder, "current")
@@ -604,11 +612,11 @@ def test_a_withheld_secret_is_an_error_only_if_a_field_needs_it(system, client, 
     monkeypatch.setattr("coordinator.secrets.revisions.receivers_by_secret", receivers)
     put_secret(system, f"{folder}password", PASSWORD)
     put_secret(system, f"{folder}size", "7")
-    with client.settings(folder, Pool, secrets=folder) as settings:
+    with client.settings(folder, Pool, secrets=folder, allow_empty=True) as settings:
         put_secret(system, f"{folder}size", "8")
         conditions.until(lambda: settings.current.size == 8)
     assert [f"{folder}password" in message for message in caplog.messages] == [True]
-    with pytest.raises(tiercast.InvalidSettingsError):
+    with pytest.raises(tiercast.InvalidSettingsError, match="withholds"):
         client.settings(folder, Login, secrets=folder)
 
 

@@ -80,6 +80,10 @@ class _Team:
         value = f"secret {next(self._ports)}" if verb == "put" else ""
         return Step("change_secret", ("secret", verb, FOLDER + name, "--yes"), value)
 
+    def _set_password(self) -> Step:
+        """Only the previous release starts a program with its default password."""
+        return Step("change_secret", ("secret", "put", f"{FOLDER}password", "--yes"), "a password")
+
     def _start_program(self, *flags: str) -> Step:
         return Step("start_program", (self._rng.choice(MODELS), *self._some("--cache", "--on-change"), *flags))
 
@@ -117,6 +121,7 @@ class _Team:
             yield self._change_secret("rm", name)
         yield self._apply("--prune", "--wait")
         yield Step("stop_programs", ())
+        yield self._set_password()
         yield self._start_program()
 
     def fail_one_batch(self) -> Iterator[Step]:
@@ -150,6 +155,7 @@ class _Team:
 
     def _generate(self) -> Iterator[Step]:
         yield self._apply("--schema", "schema.json")
+        yield self._set_password()
         yield Step("start_program", (self._rng.choice(MODELS),))
         tasks = [name for name in vars(_Team) if not name.startswith("_")]
         for name in self._rng.sample(tasks, len(tasks)):

@@ -75,6 +75,12 @@ def test_only_a_secret_that_leaves_a_value_is_replaced(model, remaining, replace
     assert secret_defaults.replaced(convert(texts), texts, removed, convert) == replaced
 
 
+def test_a_default_is_found_without_the_value_of_its_removed_secret():
+    convert = models.Model(Shop, has_secrets=True).convert
+    names = ["generated", "mail/password", "signing-key", "visitors/ann"]
+    assert secret_defaults.find_removed(convert({}), {}, names, convert) == ["generated", "signing-key"]
+
+
 def test_an_empty_secret_is_replaced_only_by_a_default_that_is_not_empty():
     convert = models.Model(Optional, has_secrets=True).convert
     assert secret_defaults.replaced(convert({}), {}, {"text": "", "hidden": "", "key": ""}, convert) == ["key"]
@@ -89,6 +95,7 @@ def test_an_empty_secret_is_replaced_only_by_a_default_that_is_not_empty():
         (Typed(pydantic.SecretStr("horse")), []),
         (msgspec.defstruct("Typed", [("key", pydantic.SecretStr, DEFAULT)])(), ["key"]),
         (Plain(), []),
+        (Optional(), []),
     ],
 )
 def test_the_default_passwords_of_an_instance_are_found(settings, found):

@@ -18,7 +18,7 @@ import msgspec
 
 from tiercast import errors, transport
 from tiercast.api import kv
-from tiercast.common import key_shapes, limits
+from tiercast.common import key_names, key_shapes, limits
 from tiercast.connection import key_requests
 from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
@@ -99,6 +99,7 @@ _restart_options = options.combine(
     "or NODE_CONFIG for node-config. Lists and the spelling of names then arrive unchanged.",
 )
 @click.option("--secrets", metavar="PREFIX", help="Also pass the secrets in this folder, as if they were keys.")
+@click.option("--allow-empty", is_flag=True, help="With --secrets, accept a folder without keys.")
 @click.option(
     "--cache",
     metavar="FILE",
@@ -122,9 +123,10 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     """
     console, words = session.current(), kv_programs.program()
     variables = _choose_converter(prefix, given.pop("env_json"), given.pop("env_prefix"), given.pop("separator"))
-    secret_cache, restarts = given.pop("secret_cache"), _read_restart_options(given)
-    if secret_cache is not None and secrets is None:
-        raise errors.UsageError("--secret-cache requires --secrets")
+    secret_cache, allow_empty = given.pop("secret_cache"), given.pop("allow_empty")
+    restarts = _read_restart_options(given)
+    if (allow_empty or secret_cache is not None) and secrets is None:
+        raise errors.UsageError(f"{'--allow-empty' if allow_empty else '--secret-cache'} requires --secrets")
     if given["turns"] and socket is not None:
         hint = "omit --local, or run the program as a role with `settings`"
         raise errors.UsageError("--turns cannot be used with --local, because the coordinator grants turns", hint=hint)
@@ -132,7 +134,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     turns: program_turns.Turns[Any] | None = None
     if socket is None:
         api = transport.create(console.system(), RETRY_S)
-        source = sources.Store(lambda: api, prefix, secrets, secret_cache)
+        source = sources.Store(lambda: api, prefix, secrets, secret_cache, allow_empty=allow_empty)
+        source.starts_empty = secrets is not None and source.prefix == key_names.absolute(f"{secrets.rstrip('/')}/")
         source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
         if isinstance(variables, settings_variables.JsonVariable):
             variables.shapes = _read_shapes(console, source.prefix)

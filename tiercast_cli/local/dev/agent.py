@@ -34,7 +34,7 @@ class Agent:
         level = f"{settings.PREFIX}LOG_LEVEL"
         environment = {"LANG": "C.UTF-8", "PATH": os.environ.get("PATH", os.defpath), level: os.environ.get(level, "")}
         environment[f"{settings.PREFIX}DEFAULT_USER"] = "root"  # programs run as the developer, whoever that is
-        environment[settings.QUICK_READINESS] = "1"
+        environment[settings.QUICK_READINESS] = environment[settings.DEVELOPMENT] = "1"
         with place.agent_log.open("wb") as log:
             self._process = supervisor.start_service(argv, environment, log)
 

@@ -47,7 +47,8 @@ def start_acknowledging_program(world, server):
 
     def run():
         with contextlib.suppress(tiercast.TiercastError):
-            program.price = tiercast.Local(host.directory).settings(FOLDER, Till, on_change=program.adopt).current.price
+            local = tiercast.Local(host.directory)
+            program.price = local.settings(FOLDER, Till, on_change=program.adopt, allow_empty=True).current.price
             KERNEL.sleep(None)
 
     program.process.streams = standard_library.Streams()

@@ -64,7 +64,9 @@ def follow_local_settings(world, server):
 
     def program():
         with contextlib.suppress(tiercast.TiercastError):
-            started.append(tiercast.Local(host.directory).settings(FOLDER, Till, on_change=seen.append))
+            started.append(
+                tiercast.Local(host.directory).settings(FOLDER, Till, on_change=seen.append, allow_empty=True)
+            )
             seen.append(started[0].current)
             KERNEL.sleep(None)
 
