@@ -4,6 +4,7 @@ import { ADMIN, get, send } from "./api.js";
 import { buttons, card, copyable, empty, field, form, heading, keepCurrent, select, textInput, tried } from "./components.js";
 import { account, confirmed, entered } from "./confirm.js";
 import { changeDetector, h, redrawn, show } from "./dom.js";
+import { mayAdminister, mayChange } from "./rights.js";
 import { table } from "./table.js";
 import { count, time } from "./words.js";
 
@@ -47,14 +48,16 @@ function passwordForm(who) {
   const current = h("input", { type: "password", autocomplete: "current-password", required: true });
   const next = h("input", { type: "password", autocomplete: "new-password", required: true });
   return form("Change password", [account(who.name), field("Current password", current), field("New password", next, "Use at least 10 characters.")], async () => {
-    const { detail } = await send("POST", `${pathOf(who)}/password`, { present: current.value, password: next.value });
+    const { detail } = await send("POST", `${pathOf(who)}/password`, { present: current.value, password: next.value }).catch((problem) => {
+      throw problem.status === 401 ? { detail: "The current password is wrong", hint: problem.hint } : problem;
+    });
     current.value = next.value = "";
     return detail;
   });
 }
 
 export async function access(main, { who }) {
-  const isAdministrator = who.role === "administrator";
+  const isAdministrator = mayAdminister(who, "people");
   const [accounts, tokens, alert] = [h("div", {}), h("div", {}), h("div", { role: "alert" })];
   const button = (text, label, act, kind) => h("button", { class: kind, "aria-label": label, onclick: tried(alert, act, draw) }, text);
 
@@ -93,6 +96,6 @@ export async function access(main, { who }) {
   }
   await draw();
   show(main, heading("Users"), alert, card("Accounts", accounts, isAdministrator && collapsed("Add a user or service account", accountForm(draw))),
-    isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), !who.name.startsWith("sso:") && card("Your account", collapsed("Change your password", passwordForm(who))));
+    isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), !who.name.startsWith("sso:") && mayChange(who, "people") && card("Your account", collapsed("Change your password", passwordForm(who))));
   return keepCurrent(main, () => draw(true));
 }

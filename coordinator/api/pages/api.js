@@ -54,7 +54,8 @@ async function ask(method, path, { query = {}, body, headers = {}, signal, again
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   if (response.status === 403 && method !== "GET" && !again && (await renewed())) return ask(method, path, { query, body, headers, signal, again: true });
-  if (response.status === 401) document.dispatchEvent(new CustomEvent("logged-out"));
+  if (response.status === 401 && method === "GET") document.dispatchEvent(new CustomEvent("logged-out"));
+  else if (response.status === 401 && path !== "/session") await get("/session").catch(() => null); // a wrong password ends no session
   throw new Problem(response.status, problem);
 }
 

@@ -5,6 +5,7 @@ import { banner, buttons, card, empty, heading, keepCurrent, link, linkButton, t
 import { agreed, confirmed } from "./confirm.js";
 import { NEXT_ACTION } from "./current_rollout.js";
 import { h, refresh, show } from "./dom.js";
+import { mayAdminister } from "./rights.js";
 import { compareNames, table } from "./table.js";
 import { deploys } from "./team.js";
 import { badge, count, listing, look, releaseNumber, releaseReach, releaseState, runsNowhere, time, windowTime } from "./words.js";
@@ -115,7 +116,7 @@ export async function applications(main, { who }) {
     const { id, revision, state, message, author, reason, applications: joint } = release;
     const [action, label] = NEXT_ACTION[state] ?? [];
     const others = joint.filter((other) => other !== name);
-    const mayControl = who.role === "administrator" || ownReleases.includes(id);
+    const mayControl = mayAdminister(who, "cfg") || ownReleases.includes(id);
     const subject = `release ${revision} of ${name}`;
     return banner(look(state).tone, `Release ${releaseNumber(release.current_revision || revision, revision)} is ${releaseState(release)}${message && `: ${message}`}`,
       [`Started by ${author}. It ${releaseReach(release)}.`, reason,
@@ -127,7 +128,7 @@ export async function applications(main, { who }) {
   function applicationCard(application) {
     const { name, releases, versions, sites } = application;
     return card([name, badge(overallState(application)), name === "default" && h("small", {}, "The roles outside all other applications"),
-      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && (who.role === "administrator" || deploys(who, name)) && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
+      buttons(linkButton("History", `#/history?application=${encodeURIComponent(name)}`), !releases.length && (mayAdminister(who, "cfg") || deploys(who, name)) && button(`${name}-rollback`, "Undo the last release", `of ${name}`, rollBack(name)))],
     releases.map((release) => releaseBanner(name, release)), versionTable({ name, versions, sites }), waitList(sites), siteTiles(name, sites));
   }
 

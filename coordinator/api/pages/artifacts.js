@@ -5,6 +5,7 @@ import { banner, card, empty, facts, keepCurrent, link, tried } from "./componen
 import { confirmed } from "./confirm.js";
 import { h, refresh, show } from "./dom.js";
 import { folderHeading, folderRows } from "./folders.js";
+import { mayAdminister } from "./rights.js";
 import { sortableTable, table } from "./table.js";
 import { badge, count, size, sum, time } from "./words.js";
 
@@ -40,7 +41,7 @@ export async function artifact(main, { about: [name = ""], who }) {
   });
   const load = async () => {
     const { artifact: entry, sites: uses } = await get(`${ARTIFACTS}/status`, { name });
-    refresh(top, folderHeading("Artifacts", "artifacts", name, { actions: who.role === "administrator" && !uses.length && h("button", { id: "remove", class: "danger", onclick: remove }, "Remove") }),
+    refresh(top, folderHeading("Artifacts", "artifacts", name, { actions: mayAdminister(who, "artifacts") && !uses.length && h("button", { id: "remove", class: "danger", onclick: remove }, "Remove") }),
       !entry.available && banner("bad", "The coordinator has no intact copy of this artifact", ["Upload the same files again."]),
       card("", facts([["Size", size(entry.size_bytes)], ["Files", String(entry.files)], ["Uploaded", time(entry.created)], ["Author", entry.author], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]])));
     sites.draw(uses);

@@ -4,7 +4,9 @@ import { busy, h, poll, refresh, show } from "./dom.js";
 
 const RELOAD_MS = 5000;
 
-export const link = (page, name, text = name) => h("a", { href: `#/${page}/${encodeURIComponent(name)}` }, text);
+export const closedPages = new Set(); // that the account may not open
+
+export const link = (page, name, text = name) => (closedPages.has(page) ? h("span", {}, text) : h("a", { href: `#/${page}/${encodeURIComponent(name)}` }, text));
 export const linkButton = (text, href, kind = "") => h("a", { class: `button ${kind}`, href }, text);
 export const loading = () => h("p", { class: "quiet" }, "Loading…");
 

@@ -5,6 +5,7 @@ import { banner, bar, buttons, card, link, linkButton, tried, withCode } from ".
 import { agreed, confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
+import { mayAdminister } from "./rights.js";
 import { table } from "./table.js";
 import { badge, count, listing, look, releaseNumber, releaseState, runsNowhere, sum, time } from "./words.js";
 
@@ -146,7 +147,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
   current.card = (isSummary = false, other = null) => {
     const { view, prepared, migration } = other ? { view: other } : current;
     const options = [view.window && `maintenance window ${view.window}, in each site's time zone`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
-    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(who.role === "administrator" && controls(view, Boolean(other)), isSummary && linkButton("Details", "#/rollout"))],
+    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(mayAdminister(who, "cfg") && controls(view, Boolean(other)), isSummary && linkButton("Details", "#/rollout"))],
       !prepared && situation(view),
       h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
@@ -155,7 +156,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
   current.releasesCard = (isSummary = false) => {
     const hasOwnCard = (release) => (release.id === current.view.id && current.inProgress()) || current.others.some(({ id }) => id === release.id);
     const releases = current.releases().filter((release) => !(isSummary && hasOwnCard(release)));
-    const hasControls = (release) => who.role === "administrator" && !hasOwnCard(release);
+    const hasControls = (release) => mayAdminister(who, "cfg") && !hasOwnCard(release);
     const caption = releases.length < current.releases().length ? "Other unfinished releases" : "Unfinished releases";
     return releases.length > 0 && card(caption, table(caption, ["Release", "State", "Change", "Runs at", "Waits at", "Failed at", ""],
       releases.map((release) => [...releaseRow(release), hasControls(release) ? releaseControls(release) : ""])));

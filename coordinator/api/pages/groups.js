@@ -4,6 +4,7 @@ import { CFG, send } from "./api.js";
 import { banner, card, link, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { h, show } from "./dom.js";
+import { mayOperate } from "./rights.js";
 import { sortableTable } from "./table.js";
 import { badge, urgency } from "./words.js";
 
@@ -25,7 +26,7 @@ export function groupCard(who, reload) {
     ["State", ({ state }) => badge(state), ({ state }) => urgency(state)],
     ["Active instance", ({ state, active, active_server: server }) => active && state !== "no_active" && [link("role", active), ` on ${server}`, state === "unknown" && " (last known)"], ({ active }) => active],
     ["Reason", ({ reason }) => reason, ({ reason }) => reason],
-    who.role !== "viewer" && ["", ({ group }) => h("button", { "aria-label": `Switch over ${group}`, onclick: tried(alert, () => switchOver(group, "", alert), reload) }, "Switch over")],
+    mayOperate(who, "programs") && ["", ({ group }) => h("button", { "aria-label": `Switch over ${group}`, onclick: tried(alert, () => switchOver(group, "", alert), reload) }, "Switch over")],
   ].filter(Boolean), { sortedBy: "State", ifEmpty: "" });
   const element = Object.assign(card("Standby groups", alert, list.element), { hidden: true });
   const draw = (roles) => {

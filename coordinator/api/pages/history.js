@@ -7,6 +7,7 @@ import { difference, planDetails } from "./difference.js";
 import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
 import { startChoice } from "./forecast.js";
+import { mayAdminister } from "./rights.js";
 import { table } from "./table.js";
 import { badge, outcomeBadge, time } from "./words.js";
 
@@ -99,7 +100,7 @@ export async function revision(main, { about: [name = ""], who }) {
     show(changes, loading());
     comparison(entry.parent, number).then((content) => show(changes, content));
   }
-  const [top, wayBack] = [h("div", {}), h("div", {}, who.role === "administrator" && rollback(number))];
+  const [top, wayBack] = [h("div", {}), h("div", {}, mayAdminister(who, "cfg") && rollback(number))];
   const draw = (current) => {
     refresh(top, heading(`Revision ${number}`, { trail: [["History", "#/history"]], state: stateOf(current), about: current.message }));
     wayBack.hidden = current.state === "active";

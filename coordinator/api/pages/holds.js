@@ -4,11 +4,13 @@ import { CFG, send } from "./api.js";
 import { card, field, form, tried } from "./components.js";
 import { h } from "./dom.js";
 import { live } from "./live.js";
+import { mayAdminister, mayOperate } from "./rights.js";
 import { table } from "./table.js";
 import { time } from "./words.js";
 
 // `kind` is "server" or "site".
-export function maintenanceForm(kind, name) {
+export function maintenanceForm(who, kind, name) {
+  if (!who.central || !mayOperate(who, "cfg")) return null;
   const hours = h("input", { type: "number", min: "0.1", step: "any", value: "2", required: true });
   const reason = h("input", { maxlength: 1000 });
   return card("", h("details", {}, h("summary", {}, "Maintenance"),
@@ -27,7 +29,7 @@ export function holdList(who, alert) {
     const scope = hold.server || hold.site || "all sites";
     const request = isFreeze ? ["thaw", hold.site ? { site: hold.site } : {}] : ["maintenance/end", { names: [hold.server ? `server:${hold.server}` : `site:${hold.site}`] }];
     const end = tried(alert, () => send("POST", `${CFG}/${request[0]}`, request[1]), () => live.renew());
-    const mayEnd = who.role === "administrator" || (!isFreeze && who.central && who.role === "operator");
+    const mayEnd = mayAdminister(who, "cfg") || (!isFreeze && who.central && mayOperate(who, "cfg"));
     return [scope, hold.kind, time(hold.until), hold.author, hold.message, mayEnd && h("button", { "aria-label": `End the ${hold.kind} of ${scope}`, onclick: end }, "End")];
   })));
 }

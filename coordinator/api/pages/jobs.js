@@ -6,6 +6,7 @@ import { confirmed } from "./confirm.js";
 import { h, keepInAddress, poll, refresh, show } from "./dom.js";
 import { cancelQueued } from "./job_history.js";
 import { jobRuns } from "./job_runs.js";
+import { mayOperate } from "./rights.js";
 import { sortableTable } from "./table.js";
 import { operableRoles } from "./team.js";
 import { badge, count, listing, time, urgency } from "./words.js";
@@ -37,7 +38,7 @@ function question(selected, isQueued) {
 }
 
 export async function jobs(main, { query, who }) {
-  const [mayRun, isOperable] = [who.role !== "viewer" || who.deploys?.length > 0, await operableRoles(who)];
+  const [mayRun, isOperable] = [mayOperate(who, "programs") || who.deploys?.length > 0, await operableRoles(who)];
   const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Job, server or site" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const whenBack = select(WHEN_BACK);

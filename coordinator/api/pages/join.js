@@ -4,13 +4,14 @@ import { ADMIN, CFG, get, pages, send } from "./api.js";
 import { card, copyable, empty, field, form, heading, keepCurrent, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { changeDetector, h, redrawn, show } from "./dom.js";
+import { mayAdminister } from "./rights.js";
 import { table } from "./table.js";
 import { shellCommand, time } from "./words.js";
 
 const UNNAMED = "unnamed:"; // the start of the name of a server that joined without one
 
 export async function join(main, { who }) {
-  const isAdministrator = who.role === "administrator";
+  const [mayInvite, mayAdmit] = [mayAdminister(who, "join"), mayAdminister(who, "servers")];
   const name = textInput();
   const [command, lists, alert] = [h("div", {}), h("div", {}), h("div", { role: "alert" })];
   const [hasChanged, forms] = [changeDetector(), new Map()]; // a form outlives a redrawing, with what was typed
@@ -22,18 +23,18 @@ export async function join(main, { who }) {
       await draw();
     });
   };
-  const revokeButton = (label, act) => isAdministrator && h("button", { class: "danger", "aria-label": `Revoke ${label}`, onclick: tried(alert, act, draw) }, "Revoke");
+  const revokeButton = (label, act) => h("button", { class: "danger", "aria-label": `Revoke ${label}`, onclick: tried(alert, act, draw) }, "Revoke");
   const serverRow = (server) => {
     const name = server.server.startsWith(UNNAMED) ? "" : server.server;
     const label = name || server.id;
     if (!forms.has(server.id)) forms.set(server.id, acceptForm(server));
-    return [name || (isAdministrator ? forms.get(server.id) : "No name yet"), h("code", {}, server.id), server.reason, revokeButton(label, async () => {
+    return [name || (mayAdmit ? forms.get(server.id) : "No name yet"), h("code", {}, server.id), server.reason, mayAdmit && revokeButton(label, async () => {
       if (!(await confirmed(`This permanently revokes the identity of ${label}. Its name becomes available again.`, "Revoke the server", label))) return;
       await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id || server.server)}/expel`, { reason: "" });
     })];
   };
   const tokenRow = (token) => [h("code", {}, token.id), token.server || "any", token.author, time(token.expires),
-    revokeButton(token.id, () => send("POST", `${ADMIN}/tokens/${encodeURIComponent(token.id)}/revoke`))];
+    mayInvite && revokeButton(token.id, () => send("POST", `${ADMIN}/tokens/${encodeURIComponent(token.id)}/revoke`))];
 
   async function draw() {
     const unassigned = [];
@@ -53,6 +54,6 @@ export async function join(main, { who }) {
   };
   await draw();
   show(main, heading("Join", { about: "A join token lets one new machine become a server." }), alert,
-    isAdministrator && card("Add a server", form("Create join token", [field("Name of the server", name, "If you leave this empty, you can name the server here after it has joined.")], create), command), lists);
+    mayInvite && card("Add a server", form("Create join token", [field("Name of the server", name, "If you leave this empty, you can name the server here after it has joined.")], create), command), lists);
   return keepCurrent(main, draw);
 }

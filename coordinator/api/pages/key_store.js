@@ -1,15 +1,15 @@
 // Reads and changes the keys of the key-value store.
 
 import { ADMIN, get, send } from "./api.js";
+import { KEY_ROOT as ROOT, mayOperate } from "./rights.js";
 
 export const KV = `${ADMIN}/kv`;
-const ROOT = "/kv/";
 
 // A name that starts with a slash is absolute, so a key such as /kv//app has no shorter name.
 export const fullName = (name) => (name.startsWith("/") ? name : ROOT + name);
 export const shortName = (key) => (key.startsWith(ROOT) && key[ROOT.length] !== "/" ? key.slice(ROOT.length) : key);
 export const keyAddress = (key) => `#/key/${encodeURIComponent(shortName(key))}`;
-export const mayWrite = (who, key) => who.role !== "viewer" && key.startsWith(ROOT);
+export const mayWrite = (who, key) => key.startsWith(ROOT) && mayOperate(who, "kv", key);
 
 // Resolves to a key with its value, or to null if the key does not exist.
 export const readKey = async (key, encoding) => (await get(`${KV}/keys`, { key, encoding })).items[0] ?? null;

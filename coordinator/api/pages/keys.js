@@ -47,7 +47,7 @@ function newKeyForm(prefix, draw) {
 }
 
 export async function keys(main, { query, who }) {
-  const prefix = fullName(query.get("folder") || (who.central ? "" : `@${who.domain}/`));
+  const prefix = fullName(query.get("folder") ?? "");
   const [search, isWritable] = [textInput({ value: prefix }), mayWrite(who, prefix)];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
   const [shortValues, hasChanged] = [shortValuesChoice(who, tried(alert, draw)), changeDetector()];

@@ -1,7 +1,7 @@
 // The frame around the pages: the header, the navigation, the session and the router.
 
-import { CFG, get, send, session } from "./api.js";
-import { banner, card, empty, heading, linkButton, loading, trouble } from "./components.js";
+import { send, session } from "./api.js";
+import { banner, card, closedPages, empty, heading, linkButton, loading, trouble } from "./components.js";
 import { h, show } from "./dom.js";
 import { live } from "./live.js";
 import { login, loginFromAddress } from "./login.js";
@@ -15,9 +15,10 @@ import { history, revision } from "./history.js";
 import { jobs } from "./jobs.js";
 import { join } from "./join.js";
 import { key } from "./key.js";
-import { keys } from "./keys.js";
 import { mergedLogs } from "./merged_logs.js";
 import { overview } from "./overview.js";
+import { ownFolders } from "./own_folders.js";
+import { keyFolders, mayRead, withReach } from "./rights.js";
 import { role } from "./role.js";
 import { roles } from "./roles.js";
 import { rollout } from "./rollout.js";
@@ -30,35 +31,35 @@ import { tiers } from "./tiers.js";
 import { hasEdits, mayDiscard } from "./unsaved.js";
 import { tick } from "./words.js";
 
-const everyone = () => true;
-const unlimited = (who) => !who.limited && !who.onlyDeploys;
-const masterDomain = (who) => who.central;
-const administrators = (who) => who.central && who.role === "administrator";
-// By section, each page's address, title and function, and the accounts whose navigation lists the page.
+const seesStatus = (who) => mayRead(who, "cfg");
+const seesAll = (who) => who.central;
+const seesKeys = (who) => keyFolders(who).length > 0;
+const manages = (area) => (who) => who.inMasterDomain && !who.site_limit && (mayRead(who, area) || who.deploys?.length > 0);
+// By section, each page's address, title and function, and the accounts that may open the page.
 const SECTIONS = {
   System: [
-    ["overview", "Overview", overview, everyone],
-    ["sites", "Sites", sites, everyone],
-    ["servers", "Servers", servers, everyone],
-    ["roles", "Roles", roles, everyone],
-    ["jobs", "Jobs", jobs, everyone],
-    ["tiers", "Topology", tiers, everyone],
+    ["overview", "Overview", overview, seesStatus],
+    ["sites", "Sites", sites, seesStatus],
+    ["servers", "Servers", servers, seesStatus],
+    ["roles", "Roles", roles, seesStatus],
+    ["jobs", "Jobs", jobs, seesStatus],
+    ["tiers", "Topology", tiers, seesStatus],
   ],
   Configuration: [
-    ["applications", "Applications", applications, masterDomain],
-    ["change", "Change", change, masterDomain],
-    ["rollout", "Rollout", rollout, masterDomain],
-    ["history", "History", history, masterDomain],
+    ["applications", "Applications", applications, seesAll],
+    ["change", "Change", change, seesAll],
+    ["rollout", "Rollout", rollout, seesAll],
+    ["history", "History", history, seesAll],
   ],
   Data: [
-    ["keys", "Keys", keys, unlimited],
-    ["secrets", "Secrets", secrets, masterDomain],
-    ["artifacts", "Artifacts", artifacts, masterDomain],
+    ["keys", "Keys", ownFolders, seesKeys],
+    ["secrets", "Secrets", secrets, manages("secrets")],
+    ["artifacts", "Artifacts", artifacts, manages("artifacts")],
   ],
   Access: [
-    ["join", "Join", join, (who) => who.central && !who.onlyDeploys],
-    ["people", "Users", access, unlimited],
-    ["audit", "Audit log", audit, administrators],
+    ["join", "Join", join, (who) => who.central && mayRead(who, "join")],
+    ["people", "Users", access, (who) => !who.site_limit && mayRead(who, "people")],
+    ["audit", "Audit log", audit, (who) => who.inMasterDomain && who.role === "administrator" && mayRead(who, "audit")],
   ],
 };
 const PAGES = Object.values(SECTIONS).flat();
@@ -77,11 +78,19 @@ let leave = null;
 let turns = 0;
 let editedAddress = ""; // of the page whose edits the user is being asked about
 
+const home = () => PAGES.find(([name]) => !closedPages.has(name))?.[0] ?? "overview";
+
+function closePagesFor(account) {
+  closedPages.clear();
+  for (const [name, , , mayOpen] of PAGES) if (!mayOpen(account)) closedPages.add(name);
+  for (const [name, [, list]] of DETAILS) if (closedPages.has(list)) closedPages.add(name);
+}
+
 // Parses an address such as `#/site/north?state=failed` into the page, its object and its filters.
 function place() {
   const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
   const [name = "", ...about] = path.split("/").map(decoded);
-  return { name: name || "overview", about, query: new URLSearchParams(query) };
+  return { name: name || home(), about, query: new URLSearchParams(query) };
 }
 
 function decoded(word) {
@@ -96,14 +105,14 @@ function frame() {
   const here = place().name;
   const current = DETAILS.get(here)?.[1] ?? here;
   show(top,
-    h("a", { class: "brand", href: "#/overview" }, "Tiercast"),
+    h("a", { class: "brand", href: `#/${home()}` }, "Tiercast"),
     h("span", { class: "system", title: `Cluster ${who.cluster}` }, who.master_domain || who.cluster),
     finder,
-    h("span", { id: "link", role: "status" }),
+    seesStatus(who) && h("span", { id: "link", role: "status" }),
     h("a", { class: "manual", href: "/docs/", target: "_blank" }, "Manual"),
     h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}${who.deploys?.length ? `, deploys ${who.deploys.join(", ")}` : ""}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
-  const listed = Object.entries(SECTIONS).map(([section, pages]) => [section, pages.filter(([, , , isListed]) => isListed(who))]).filter(([, pages]) => pages.length);
+  const listed = Object.entries(SECTIONS).map(([section, pages]) => [section, pages.filter(([name]) => !closedPages.has(name))]).filter(([, pages]) => pages.length);
   show(side, h("nav", { "aria-label": "Main" }, listed.map(([section, pages]) => [
     h("span", {}, section),
     pages.map(([name, title]) => h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title)),
@@ -135,7 +144,7 @@ async function logout() {
   }
   forget();
   out();
-  location.hash = "#/overview";
+  location.hash = "#/";
 }
 
 function out() {
@@ -172,7 +181,9 @@ async function turn() {
   document.title = `${[found?.[1] ?? name, ...about].join(" ")} · Tiercast`;
   frame();
   show(main, view);
-  if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the overview", "#/overview"))));
+  if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the start page", "#/"))));
+  if (name === "overview" && name !== home()) return location.replace("#/");
+  if (closedPages.has(name)) return show(view, heading("You have no access to this page"), card("", empty("Your account or your token does not allow it", who.scopes.length > 0 && `The token's scopes are ${who.scopes.join(", ")}.`)));
   show(view, loading());
   try {
     const role = who.central || who.limited || ["people", "keys", "key"].includes(name) ? who.role : "viewer"; // only the master domain may change the system
@@ -183,25 +194,14 @@ async function turn() {
     if (problem.status === 401 || mine !== turns) return;
     show(view, heading("This page could not be loaded"), trouble(problem), h("button", { onclick: turn }, "Try again"));
     if (problem.status && problem.status < 500) return;
-    const again = setInterval(() => live.link === "live" && live.coordinator === "active" && turn(), AGAIN_MS);
+    const again = setInterval(() => (!seesStatus(who) || (live.link === "live" && live.coordinator === "active")) && turn(), AGAIN_MS);
     leave = () => clearInterval(again);
   }
 }
 
-// `central` accounts see the whole system. An account of the master domain is `limited` if it may only work at some
-// sites, or if its token's scopes do not allow it to read the history. A token that `onlyDeploys` acts as a viewer.
-async function withReach(account) {
-  const inMasterDomain = !account.master_domain || account.domain === account.master_domain || account.first;
-  const mayBeLimited = inMasterDomain && account.role !== "administrator";
-  const isDenied = () => get(`${CFG}/revisions`, { limit: 1 }).then(() => false, (problem) => problem.code === "not_allowed");
-  const limited = mayBeLimited && (Boolean(account.site_limit) || await isDenied());
-  const onlyDeploys = account.scopes?.length > 1 && account.scopes.every((scope) => scope === "cfg:r" || scope.startsWith("deploy:"));
-  return { ...account, role: onlyDeploys ? "viewer" : account.role, limited, onlyDeploys, central: inMasterDomain && !limited };
-}
-
 async function start() {
   try {
-    who = await withReach(await session());
+    who = withReach(await session());
   } catch (problem) {
     if (problem.status === 401) return out();
     if (problem.status === 404) {
@@ -211,8 +211,9 @@ async function start() {
     setTimeout(start, AGAIN_MS);
     return;
   }
-  finder = searchBox(who);
-  live.start(who);
+  closePagesFor(who);
+  finder = searchBox();
+  if (seesStatus(who)) live.start(who);
   await turn();
 }
 

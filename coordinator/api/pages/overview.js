@@ -1,6 +1,6 @@
 // The Overview page: the open problems, and whether all servers run the active revision.
 
-import { banner, bar, card, empty, heading, link, linkButton } from "./components.js";
+import { banner, bar, card, closedPages, empty, heading, link, linkButton } from "./components.js";
 import { watchRollout } from "./current_rollout.js";
 import { h, perFrame, poll, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
@@ -114,7 +114,7 @@ function notices(state) {
     state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
     outdated.length > 0 && banner("warn", `${count(outdated.length, "site")} with old settings`, outdated.slice(0, SITES).map((site) => [link("site", site.site), `: ${site.old_settings.join("; ")}`])),
-    state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
+    state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], !closedPages.has("join") && linkButton("Review", "#/join")),
   ];
 }
 
@@ -138,7 +138,7 @@ export function overview(main, { who }) {
     refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });
   const current = who.central ? watchRollout(who, alert, draw) : null;
-  const store = who.central ? watchStore(who, draw) : null;
+  const store = who.central ? watchStore(draw) : null;
   const unlisten = live.listen(draw);
   const stopPolling = poll(() => who.central && live.renew(), () => 5000 + 3 * live.pause()); // no event announces a maintenance period or a freeze
   show(main, alert, content, programs?.element, columns, storePlace);

@@ -1,6 +1,6 @@
 // The list of open problems, with which the Overview begins.
 
-import { card, link } from "./components.js";
+import { card, closedPages, link } from "./components.js";
 import { h } from "./dom.js";
 import { table } from "./table.js";
 import { badge, count, lasting } from "./words.js";
@@ -10,7 +10,7 @@ const SHOWN = 10;
 // Returns the page of the folder of settings that a problem names, or null.
 function folderPage({ kind, summary, cause }) {
   const [, folder] = / settings in (\S+\/)(?=[\s:;,]|$)/.exec(kind === "settings" ? summary : cause) ?? [];
-  return folder ? `#/keys?folder=${encodeURIComponent(folder.replace(/^\/kv\//, ""))}` : null;
+  return folder && !closedPages.has("keys") ? `#/keys?folder=${encodeURIComponent(folder.replace(/^\/kv\//, ""))}` : null;
 }
 
 function subject(problem) {

@@ -1,7 +1,7 @@
 // The search box in the header, which finds sites, servers, roles, jobs, secrets and keys by name.
 
 import { ADMIN, CFG, get, pages } from "./api.js";
-import { textInput } from "./components.js";
+import { closedPages, textInput } from "./components.js";
 import { h, show } from "./dom.js";
 import { KV, shortName } from "./key_store.js";
 import { visible } from "./key_values.js";
@@ -14,13 +14,13 @@ const TYPING_MS = 150; // the pause after which the coordinator is asked for key
 const NO_KEYS = { entries: [], total: 0, isComplete: true };
 
 // Returns every object that the account may see as [kind, name, page]. A list that fails does not hide the others.
-async function loadIndex(who) {
+async function loadIndex() {
   const servers = [];
   const lists = await Promise.allSettled([
-    pages(`${CFG}/servers`, {}, "servers", (page) => servers.push(...page))
+    closedPages.has("server") ? [] : pages(`${CFG}/servers`, {}, "servers", (page) => servers.push(...page))
       .then(() => servers.flatMap(({ server, site }) => [["server", server, "server"], ...(site ? [["site", site, "site"]] : [])])),
-    loadRoles({}).then((roles) => roles.map((role) => [isJob(role) ? "job" : "role", role.role, "role"])),
-    who.central ? get(`${ADMIN}/secrets`).then(({ secrets }) => secrets.map(({ name }) => ["secret", name, "secret"])) : [],
+    closedPages.has("role") ? [] : loadRoles({}).then((roles) => roles.map((role) => [isJob(role) ? "job" : "role", role.role, "role"])),
+    closedPages.has("secret") ? [] : get(`${ADMIN}/secrets`).then(({ secrets }) => secrets.map(({ name }) => ["secret", name, "secret"])),
   ]);
   const entries = [...new Map(lists.flatMap(({ value = [] }) => value).map((entry) => [String(entry), entry])).values()];
   return { entries, isComplete: lists.every(({ reason }) => !reason || reason.code === "not_allowed") };
@@ -45,7 +45,7 @@ function matches(entries, text) {
     .sort((a, b) => rank(a) - rank(b) || a[1].length - b[1].length || compareNames(a[1], b[1])).slice(0, RESULTS);
 }
 
-export function searchBox(who) {
+export function searchBox() {
   const input = textInput({ id: "find", role: "combobox", placeholder: "Find  /", "aria-label": "Find anything", "aria-expanded": "false", "aria-controls": "found", "aria-autocomplete": "list", "aria-keyshortcuts": "/ Control+K" });
   const [list, note] = [h("ul", { id: "found", role: "listbox", "aria-label": "Results" }), h("p", { class: "quiet" })];
   const popup = h("div", { hidden: true, onmousedown: (event) => event.preventDefault() }, list, note);
@@ -71,7 +71,7 @@ export function searchBox(who) {
   };
   const textChanged = () => {
     const text = input.value.trim();
-    const search = text && !who.site_limit && new Promise((resolve) => setTimeout(resolve, TYPING_MS)).then(async () => {
+    const search = text && !closedPages.has("key") && new Promise((resolve) => setTimeout(resolve, TYPING_MS)).then(async () => {
       const result = search === keySearch && await findKeys(text);
       if (search !== keySearch) return;
       [keys, keySearch] = [result, null];
@@ -80,7 +80,7 @@ export function searchBox(who) {
     [keys, keySearch, current] = [search ? keys : NO_KEYS, search || null, 0];
     draw();
   };
-  input.addEventListener("focus", () => { loading = loadIndex(who).then((loaded) => { index = loaded; draw(); }); });
+  input.addEventListener("focus", () => { loading = loadIndex().then((loaded) => { index = loaded; draw(); }); });
   input.addEventListener("blur", () => { input.value = ""; textChanged(); });
   input.addEventListener("input", textChanged);
   input.addEventListener("keydown", async (event) => {

@@ -3,14 +3,15 @@
 import { ADMIN, get, send } from "./api.js";
 import { banner, buttons, card, empty, facts, field, form, keepCurrent, link, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, refresh, show } from "./dom.js";
+import { changeDetector, h, refresh, show } from "./dom.js";
 import { folderHeading, folderRows } from "./folders.js";
+import { mayAdminister, secretFolders } from "./rights.js";
 import { sortableTable, table } from "./table.js";
-import { ownsName } from "./team.js";
 import { badge, count, time, urgency } from "./words.js";
 
 const SECRETS = `${ADMIN}/secrets`;
 
+const maySet = (who, name) => secretFolders(who).some((prefix) => name.startsWith(prefix));
 const toBase64 = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 
 function displayed(base64) {
@@ -44,9 +45,8 @@ export async function secrets(main, { query, who }) {
       [link("secret", entry.name, name), entry.lost ? badge("failed", "value lost") : String(entry.version), count(entry.roles, "role"), time(entry.created), entry.author]),
     empty("There are no secrets here", "A secret is a password or a key. Tiercast sends a secret only to the servers that use it.")));
   await load();
-  const isAdministrator = who.role === "administrator";
-  const prefix = isAdministrator || ownsName(who, folder) ? folder : `${who.deploys?.[0]}/`;
-  show(main, folderHeading("Secrets", "secrets", folder), card("", list), (isAdministrator || ownsName(who, prefix)) && card("Set a secret", valueForm({ value: prefix }, load)));
+  const prefix = maySet(who, folder) ? folder : secretFolders(who)[0];
+  show(main, folderHeading("Secrets", "secrets", folder), card("", list), prefix !== undefined && card("Set a secret", valueForm({ value: prefix }, load)));
   return keepCurrent(main, load);
 }
 
@@ -65,20 +65,25 @@ export async function secret(main, { about: [name = ""], who }) {
     await send("POST", `${SECRETS}/remove`, { name }, { headers: { "Idempotency-Key": crypto.randomUUID() } });
     if (top.isConnected) location.hash = "#/secrets";
   });
+  const hasRotated = changeDetector();
   const load = async () => {
     const [listing, status] = await Promise.all([get(SECRETS, { prefix: name }), get(`${SECRETS}/status`, { prefix: name })]);
     const entry = listing.secrets.find((candidate) => candidate.name === name);
+    if (hasRotated([entry?.version, entry?.created])) hide();
     if (!entry) throw { status: 404, detail: `There is no secret named ${name}` };
     const inUse = entry.roles > 0 && "A secret that a role uses cannot be deleted";
-    const actions = who.role === "administrator" && h("button", { id: "remove", class: "danger", disabled: Boolean(inUse), title: inUse, onclick: remove }, "Delete");
+    const actions = mayAdminister(who, "secrets", name) && h("button", { id: "remove", class: "danger", disabled: Boolean(inUse), title: inUse, onclick: remove }, "Delete");
     refresh(top, folderHeading("Secrets", "secrets", name, { actions }), entry.lost && banner("bad", "The coordinator has lost the version that the active revision uses", ["Set the value again."]),
       card("", facts([["Current version", String(entry.version)], ["Stored versions", entry.kept.join(", ")], ["Changed", time(entry.created)], ["Author", entry.author]])));
     uses.draw(status.uses.filter((use) => use.name === name));
   };
   const hide = () => show(value, h("p", { class: "quiet" }, "The value is hidden. Revealing it is recorded in the audit log."), buttons(h("button", { onclick: reveal }, "Reveal")));
-  const reveal = tried(alert, async () => show(value, displayed((await send("POST", `${SECRETS}/reveal`, { name })).value), buttons(h("button", { onclick: hide }, "Hide"))));
+  const reveal = tried(alert, async () => {
+    await load(); // so that a rotation before this click does not hide the value again
+    const revealed = await send("POST", `${SECRETS}/reveal`, { name });
+    show(value, h("p", { class: "quiet" }, `Version ${revealed.version}`), displayed(revealed.value), buttons(h("button", { onclick: hide }, "Hide")));
+  });
   await load();
-  hide();
-  show(main, top, alert, (who.role === "administrator" || ownsName(who, name)) && h("div", { class: "columns" }, who.role === "administrator" && card("Value", value), card("Change the value", valueForm({ value: name, isFixed: true }, () => { hide(); return load(); }))), card("Delivery", uses.element));
+  show(main, top, alert, maySet(who, name) && h("div", { class: "columns" }, mayAdminister(who, "secrets", name) && card("Value", value), card("Change the value", valueForm({ value: name, isFixed: true }, load))), card("Delivery", uses.element));
   return keepCurrent(main, load);
 }

@@ -4,13 +4,14 @@ import { buttons, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { h, refresh } from "./dom.js";
 import { restarts } from "./restarts.js";
+import { mayOperate } from "./rights.js";
 import { isProgram, rolesOf } from "./role_rows.js";
 import { count, listing } from "./words.js";
 
 // `kind` is "role", "server" or "site", and `listed` returns the names that match the page's filters. Only listed names
 // count as selected, so an action never reaches something that a filter hides. A viewer gets no selection.
 export function selectionOf(kind, who, listed) {
-  if (who.role === "viewer") return null;
+  if (!mayOperate(who, "programs")) return null;
   const [ticked, restarter, group] = [new Set(), restarts(), crypto.randomUUID()];
   const [total, alert] = [h("span", { class: "quiet", "aria-live": "polite" }), h("div", { role: "alert" })];
   const selected = () => [...new Set(listed())].filter((name) => ticked.has(name));

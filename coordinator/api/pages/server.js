@@ -62,7 +62,7 @@ export async function server(main, { about: [name = ""], who }) {
     refresh(content, failure && trouble(failure), description(described, past, who));
   };
   show(content, description(described, past, who));
-  show(main, content, who.central && who.role !== "viewer" && maintenanceForm("server", name));
+  show(main, content, maintenanceForm(who, "server", name));
   const stopPolling = poll(load, () => 5000);
   const unlisten = live.listen((event) => event?.data?.server === name && load());
   return () => { stopPolling(); unlisten(); };

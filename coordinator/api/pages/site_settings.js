@@ -1,7 +1,7 @@
 // Lists the folders of one site, with the state of each program that reads them.
 
 import { get } from "./api.js";
-import { card, trouble } from "./components.js";
+import { card, closedPages, trouble } from "./components.js";
 import { h, poll, refresh } from "./dom.js";
 import { KV, shortName } from "./key_store.js";
 import { visible } from "./key_values.js";
@@ -21,9 +21,9 @@ function folderSection(site, folder, readers, listed) {
 // The card appears only if the site has a folder that the user may read.
 export function siteSettings(site, who) {
   const element = h("div", {});
-  if (who.limited || who.onlyDeploys) return { element, stop: () => null }; // these accounts read no keys
+  if (closedPages.has("keys")) return { element, stop: () => null };
   async function draw() {
-    const listed = await get(`${KV}/readers`, { prefix: who.central ? "/kv/" : `@${who.domain}/`, site });
+    const listed = await get(`${KV}/readers`, { prefix: who.inMasterDomain ? "/kv/" : `@${who.domain}/`, site });
     const published = listed.folders ?? [];
     const byFolder = Map.groupBy(listed.readers, ({ prefix }) => published.findLast((folder) => prefix.startsWith(folder)) ?? prefix);
     const folders = [...new Set([...published, ...byFolder.keys()])].sort();

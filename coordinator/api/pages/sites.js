@@ -99,7 +99,7 @@ export function site(main, { about: [name = ""], who }) {
   });
   const fleet = watchFleet({ site: name }, draw);
   if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
-  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), settings.element, history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
+  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), settings.element, history, maintenanceForm(who, "site", name));
   draw();
   return () => { fleet.stop(); roles.stop(); settings.stop(); draw.cancel(); };
 }

@@ -4,6 +4,7 @@ import { banner, buttons, card, empty, link, linkButton, loading, tried, trouble
 import { asked } from "./confirm.js";
 import { h, poll, refresh } from "./dom.js";
 import { restarts } from "./restarts.js";
+import { mayOperate } from "./rights.js";
 import { isJob, isProgram, loadRoles } from "./role_rows.js";
 import { compareNames } from "./table.js";
 import { badge, count, look, urgency } from "./words.js";
@@ -15,13 +16,13 @@ const hasProblem = ({ state }) => ["bad", "warn"].includes(look(state).tone);
 
 export function staffPrograms(who) {
   const [failure, problems, list, alert] = [h("div", {}), h("div", {}), h("div", {}, loading()), h("div", { role: "alert" })];
-  const [restarter, mayOperate] = [restarts(), who.role !== "viewer"];
+  const [restarter, mayRestart] = [restarts(), mayOperate(who, "programs")];
 
-  const restartButton = (role, label, kind) => mayOperate && isProgram(role) && role.online !== false && h("button", { class: kind, "aria-label": label, onclick: tried(alert, async () => {
+  const restartButton = (role, label, kind) => mayRestart && isProgram(role) && role.online !== false && h("button", { class: kind, "aria-label": label, onclick: tried(alert, async () => {
     if (await asked(`${role.role} on ${role.server} will be stopped and started again.`, "Restart")) await restarter.start([role]);
   }, load) }, "Restart");
   const problem = (role) => banner(look(role.state).tone, `${role.role} on ${role.server} needs attention`, [role.reason || look(role.state).meaning],
-    restartButton(role, `Restart the failed ${role.role}`, "main"), linkButton(isJob(role) ? "Show the runs" : mayOperate ? "Show the log" : "Details", `#/role/${encodeURIComponent(role.role)}`));
+    restartButton(role, `Restart the failed ${role.role}`, "main"), linkButton(isJob(role) ? "Show the runs" : mayRestart ? "Show the log" : "Details", `#/role/${encodeURIComponent(role.role)}`));
   const entry = (role) => h("li", {}, h("div", {}, link("role", role.role), " ", badge(role.state),
     h("small", { class: "values" }, [`on ${role.server}`, isJob(role) && "job", ...(role.artifacts ?? []), !hasProblem(role) && role.reason].filter(Boolean).join(" · "))),
   buttons(restartButton(role, `Restart ${role.role}`)));

@@ -1,7 +1,7 @@
 // The Overview's card about the store: its keys, its quota and its members.
 
 import { CFG, get } from "./api.js";
-import { bar, buttons, card, facts, link, linkButton } from "./components.js";
+import { bar, buttons, card, closedPages, facts, link, linkButton } from "./components.js";
 import { h, poll } from "./dom.js";
 import { age, badge, count, size } from "./words.js";
 
@@ -20,7 +20,7 @@ function memberRow({ name, state, server, silent_s: seconds, note }) {
 }
 
 // `changed` is called after each update.
-export function watchStore(who, changed) {
+export function watchStore(changed) {
   let [view, problem] = [null, null];
   const load = async () => {
     [view, problem] = await get(`${CFG}/store`).then((response) => [response, null], (failure) => [null, failure]);
@@ -28,7 +28,7 @@ export function watchStore(who, changed) {
   };
   const storeCard = () => {
     if (!view) return problem && problem.code !== "not_found" && card("Store", h("p", { class: "quiet" }, `The state of the store is not known: ${problem.detail}`));
-    return card(["Store", view.backend === "etcd" && h("small", {}, "in etcd"), !who.onlyDeploys && buttons(linkButton("Keys", "#/keys"))],
+    return card(["Store", view.backend === "etcd" && h("small", {}, "in etcd"), !closedPages.has("keys") && buttons(linkButton("Keys", "#/keys"))],
       facts([[view.history_entries ? "Keys and their history" : "Keys", [usage(view.keys + view.history_entries, view.quota_keys, (number) => number.toLocaleString("en")),
         view.history_entries > 0 && h("small", {}, `${count(view.keys, "key")}, ${count(view.history_entries, "recorded change")}`)]],
       ["Quota", [usage(view.size_bytes, view.quota_bytes, size), view.history_bytes > 0 && h("small", {}, `${size(view.history_bytes)} of history`)]],
