@@ -62,7 +62,7 @@ applications:                            # each is released on its own, as in `t
             shops.conf:                  # with max_fails=0, nginx uses a shop again as soon as it has restarted
               template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000 max_fails=0; {% endfor %}'
           reload: SIGHUP                 # `applied` waits for a worker that `check` has not listed
-          applied: [sh, -c, "pgrep -P $(cat {state}/nginx.pid) | grep -qvxFf {state}/pids"]
+          applied: [sh, -c, "pgrep -of 'worker process *$' -P $(cat {state}/nginx.pid) | grep -qvxFf {state}/pids"]
           ready: {tcp: 8080}
       db:                                # one instance of the group is active, and the other is its standby
         type: process

@@ -154,7 +154,7 @@ class Branch:
         return str(path)
 
     def apply(self, document: str, *options: str) -> cluster.Ran:
-        return self.run("apply", document, "--yes", "--keep", "0", *options)
+        return self.run("apply", document, "--yes", *(() if "--prepare" in options else ("--keep", "0")), *options)
 
     # --- the line -----------------------------------------------------------------------------------------------------
 

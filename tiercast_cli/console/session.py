@@ -271,7 +271,7 @@ class Session:
         def edited(known: contexts.Contexts) -> contexts.Contexts:
             name = self.context or self._first_context or known.current
             context = known.contexts.get(name)
-            if context is None or url in context.own_servers:
+            if context is None or context.own_servers[:1] == (url,):
                 return known
             context = known_addresses.with_cached(contexts.path(self.environment), name, context)
             updated = known_addresses.with_moved(context, url, self.announced)

@@ -33,7 +33,7 @@ class Handover:
     """The wait for the clients before one step."""
 
     def __init__(self, record: rollout_record.Record) -> None:
-        self._position = _position(record)
+        self._position, self._may_pause = _position(record), not record.reverted_automatically
         self._started_at = self._in_use_at = math.inf
         self._was_paused = self._has_notified_direct_clients = False
 
@@ -74,6 +74,8 @@ class Handover:
             return step
         text, listed = f"the connected clients have turned to {move.url}", wording.listing(remaining, NAMED)
         if remaining and now - self._started_at >= WAIT_S:
+            if not self._may_pause:  # an automatic return must work without an operator
+                return step
             reason = (
                 f"{migration_text.CLIENTS_REMAIN}: {listed}; restart them with TIERCAST_SERVER={move.url}, or they "
                 "lose their connection"
