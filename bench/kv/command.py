@@ -107,6 +107,13 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     help="Measure `kv import` of this many keys instead, and of ten times as many.",
 )
 @click.option(
+    "--large",
+    "large_keys",
+    type=click.IntRange(1, 200_000),
+    metavar="KEYS",
+    help="Measure the export, the listing, a watch and bulk writes with this many keys instead, beside etcd.",
+)
+@click.option(
     "--settings",
     "programs",
     type=click.IntRange(1, 10_000),
@@ -168,7 +175,7 @@ def kv(  # noqa: PLR0913 one for each option
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
     restart_keys: int | None = None, import_keys: int | None = None, memory_percent: int | None = None,
     stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
-    value_sites: int | None = None,
+    value_sites: int | None = None, large_keys: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -189,8 +196,8 @@ def kv(  # noqa: PLR0913 one for each option
             result = [one for store in stores for one in runner.run(idle_reports.measure(idle_programs, store))]
         elif import_keys:
             result = runner.run(importing.measure(import_keys))
-        elif restart_keys or memory_percent:
-            result = runner.run(_restart_or_memory(restart_keys, memory_percent or 0))
+        elif restart_keys or large_keys or memory_percent:
+            result = runner.run(_single_members(restart_keys, large_keys, memory_percent or 0))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
             result += [] if local_only else runner.run(_failovers(wanted, failovers))
@@ -240,12 +247,16 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
     return result
 
 
-async def _restart_or_memory(restart_keys: int | None, memory_percent: int) -> list[measures.Measure]:
+async def _single_members(
+    restart_keys: int | None, large_keys: int | None, memory_percent: int
+) -> list[measures.Measure]:
     systems.check_extra()
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")
-    from bench.kv import cluster_memory, memory, restart  # noqa: PLC0415 they need an extra
+    from bench.kv import cluster_memory, large, memory, restart  # noqa: PLC0415 they need an extra
 
+    if large_keys:
+        return await large.measure(large_keys)
     if restart_keys:
         return await restart.measure(restart_keys)
     return await memory.measure(memory_percent / 100) + await cluster_memory.measure(memory_percent / 100)

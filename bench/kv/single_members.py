@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import functools
 import pathlib
+import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import NamedTuple
@@ -24,15 +26,17 @@ class Member(NamedTuple):
     kill: Callable[[], Awaitable[object]]
     start: Callable[[], Awaitable[object]]
     pids: Callable[[], list[int]]
+    begin_command: "Callable[..., subprocess.Popen[str]] | None" = None
+    """Starts `tiercast kv` or etcdctl with these arguments."""
 
-    async def write_keys(self, keys: int, value: bytes) -> None:
+    async def write_keys(self, keys: int, value: bytes, prefix: str = systems.PREFIX) -> None:
         """Write the first `keys` keys in transactions, as an import does."""
         step = min(BATCH_KEYS, max(1, BATCH_BYTES // len(value)))
         starts = iter(range(0, keys, step))
 
         async def write(client: etcd_client.Client) -> None:
             for first in starts:
-                await client.put_all(map(key, range(first, min(first + step, keys))), value)
+                await client.put_all((key(one, prefix) for one in range(first, min(first + step, keys))), value)
 
         async with etcd_client.connected(self.endpoint) as client:
             await asyncio.gather(*(write(client) for _ in range(WRITERS)))
@@ -49,8 +53,8 @@ class Member(NamedTuple):
                 await asyncio.sleep(POLL_S)
 
 
-def key(number: int) -> bytes:
-    return f"{systems.PREFIX}{number:09}".encode()
+def key(number: int, prefix: str = systems.PREFIX) -> bytes:
+    return f"{prefix}{number:09}".encode()
 
 
 @contextlib.asynccontextmanager
@@ -63,9 +67,16 @@ async def start() -> AsyncIterator[tuple[Member, Member]]:
             kill=lambda: asyncio.to_thread(world.cut_power, ["c1"]),
             start=lambda: asyncio.to_thread(world.start, "c1"),
             pids=lambda: [process.pid for process in cleanup.belonging(world.directory("c1"))],
+            begin_command=functools.partial(world.begin, "kv", is_timed=True),
         )
         peer = etcd.Etcd(pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1)
         stack.push_async_callback(peer.close)
         await peer.launch()
         endpoint = etcd_client.Endpoint(f"{ours.HOST}:{peer.port}")
-        yield server, Member("etcd", endpoint, peer.close, peer.launch, lambda: peer.pids)
+        etcdctl = functools.partial(_begin_etcdctl, endpoint.address)
+        yield server, Member("etcd", endpoint, peer.close, peer.launch, lambda: peer.pids, etcdctl)
+
+
+def _begin_etcdctl(address: str, *words: str) -> "subprocess.Popen[str]":
+    command = ["etcdctl", "--endpoints", address, *words]
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

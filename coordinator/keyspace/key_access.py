@@ -7,6 +7,8 @@ domain>/`. The prefixes of two domains never overlap.
 
 import base64
 
+import msgspec
+
 from coordinator.auth import accounts, scopes
 from coordinator.keyspace import ack_keys
 from coordinator.state import keys
@@ -191,4 +193,4 @@ def to_api_item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: b
 
 
 def _to_base64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
+    return str(msgspec.to_builtins(data))  # twice as fast as the standard library

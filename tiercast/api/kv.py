@@ -35,7 +35,7 @@ class Range(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     keys_only: bool = False
 
 
-class Pair(msgspec.Struct, frozen=True, kw_only=True):
+class Pair(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A key and a value, as text or in base64."""
 
     key: str
@@ -44,8 +44,8 @@ class Pair(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def data(self) -> bytes:
-        """Return the value as bytes."""
-        return base64.b64decode(self.value) if self.encoding == "base64" else self.value.encode()
+        """Return the value as bytes. msgspec decodes base64 several times as fast as the standard library."""
+        return msgspec.convert(self.value, bytes) if self.encoding == "base64" else self.value.encode()
 
     @property
     def text(self) -> str:

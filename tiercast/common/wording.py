@@ -64,7 +64,7 @@ def format_time(wall_s: float) -> str:
 
 def escape_line_breaks(text: str) -> str:
     """Write each line break in a user's text as an escape sequence, so that the text cannot pass for several lines."""
-    return text.translate(_LINE_BREAKS)
+    return text if text.isprintable() else text.translate(_LINE_BREAKS)
 
 
 def format_servers_ready(ready: int, reachable: int, total: int, not_installed: int = 0) -> str:

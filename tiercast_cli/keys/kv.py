@@ -6,7 +6,7 @@ byte. A newline is added after a value only on a terminal or between several val
 
 import itertools
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import click
@@ -433,32 +433,47 @@ def watch(  # noqa: PLR0913 one for each option
         raise errors.UsageError("COMMAND can receive previous values only as JSON", hint="add `-o json`")
     if not program:
         click.get_current_context().with_resource(console.streaming())
-    events: Iterator[tuple[api_kv.Event, object]]
+    batches: Iterator[Iterable[tuple[api_kv.Event, object]]]
     if socket is None:
-        changes = kv_watch.Watch(console, key, prefix=prefix).events(rev, initial=initial, previous=previous)
-        events = ((event, event) for event in changes)
+        changes = kv_watch.Watch(console, key, prefix=prefix).batches(rev, initial=initial, previous=previous)
+        batches = (zip(events, events, strict=True) for events in changes if events)
     else:
         kv_published.reject_rev_with_local(rev)
-        events = kv_published.watch_local_events(
-            console, socket, key, prefix=prefix, initial=initial, previous=previous
-        )
+        local = kv_published.watch_local_events(console, socket, key, prefix=prefix, initial=initial, previous=previous)
+        batches = ([one] for one in local)
+    return _deliver(console, batches, program, form, is_repeatable=socket is None and not initial)
+
+
+def _deliver(
+    console: session.Session,
+    batches: Iterator[Iterable[tuple[api_kv.Event, object]]],
+    program: Sequence[str],
+    form: str,
+    *,
+    is_repeatable: bool,
+) -> int:
+    """Print each batch of a watch at once, or run the program for each event."""
     try:
-        for event, printed in events:
+        for batch in batches:
             if not program:
-                console.say(_format_event(event) if form == "plain" else msgspec.json.encode(printed).decode())
-            elif code := kv_programs.run_command_for_event(console, program, event, structured=form == "json"):
-                again = f"; use --rev {event.item.mod_revision} to process this change again"
-                console.message(f"the command exited with code {code}{again if socket is None and not initial else ''}")
-                return code
+                console.say("\n".join(_format_event(event, printed, form) for event, printed in batch))
+                continue
+            for event, _printed in batch:
+                if code := kv_programs.run_command_for_event(console, program, event, structured=form == "json"):
+                    again = f"; use --rev {event.item.mod_revision} to process this change again"
+                    console.message(f"the command exited with code {code}{again if is_repeatable else ''}")
+                    return code
     except KeyboardInterrupt:
         pass
     return exits.Exit.INTERRUPTED
 
 
-def _format_event(event: api_kv.Event) -> str:
+def _format_event(event: api_kv.Event, printed: object, form: str) -> str:
     """Format a change. As in etcdctl, a previous value has its own line before the change."""
+    if form != "plain":
+        return msgspec.json.encode(printed).decode()
     before = "" if event.previous is None else f"{_format_item('was', event.previous)}\n"
-    return before + _format_item(event.type, event.item)
+    return before + _format_item(event.type, event.item).rstrip("\n")
 
 
 def _format_item(kind: str, item: api_kv.Item) -> str:

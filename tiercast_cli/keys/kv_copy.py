@@ -82,12 +82,9 @@ def export(
         console.raw(key_lines.format_folder(folder))
     count = leased = 0
     for page in pages:
-        for item in page.items:
-            if item.lease:
-                leased += 1
-                continue
-            count += 1
-            console.raw(key_lines.format_line(key_requests.key_bytes(item), item.data))
+        lasting = [item for item in page.items if not item.lease]
+        count, leased = count + len(lasting), leased + len(page.items) - len(lasting)
+        console.raw(key_lines.format_items(lasting))
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
@@ -96,8 +93,7 @@ def export(
 
 
 def _read_pages(console: session.Session, prefix: str) -> Iterator[api_kv.Ranged]:
-    wanted = {"key": key_requests.to_base64(prefix.encode()), "prefix": True, "encoding": "base64"}
-    return (page for page, _body in key_requests.pages(console.client(), wanted))
+    return (page for page, _body in key_requests.pages(console.client(), {"key": prefix, "prefix": True}))
 
 
 def _read_with_folders(console: session.Session, prefix: str) -> tuple[list[key_lines.Folder], Iterator[api_kv.Ranged]]:

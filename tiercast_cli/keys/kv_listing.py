@@ -39,9 +39,8 @@ def format_value(pair: kv.Pair, schemas: "kv_schemas.Schemas") -> str:
     """Format a value for a table."""
     if schemas.hides(key_requests.key_bytes(pair)):
         return kv_schemas.HIDDEN
-    data = pair.data
-    value = data.decode("utf-8", "backslashreplace")
-    return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(data)} bytes)"
+    value = pair.data.decode("utf-8", "backslashreplace") if pair.encoding else pair.value
+    return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(pair.data)} bytes)"
 
 
 def _row(item: kv.Item, schemas: "kv_schemas.Schemas") -> tuple[str, ...]:

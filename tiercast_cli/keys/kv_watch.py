@@ -4,7 +4,7 @@ Invariant: a program that applies every event has the current keys, even if the 
 """
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -25,7 +25,7 @@ class Watch:
         """The name and the encoding of each key that exists, or None if the keys are not known."""
         self._has_named_base = False
 
-    def events(self, revision: int, *, initial: bool, previous: bool) -> Iterator[kv.Event]:
+    def batches(self, revision: int, *, initial: bool, previous: bool) -> Iterator[Sequence[kv.Event]]:
         """Yield the changes from `revision` on, or from now on if it is 0. With `initial`, the current keys come first.
         Raises `ConflictError` after a gap whose deletions cannot be known.
         """
@@ -34,7 +34,7 @@ class Watch:
             self._set_existing(start.items)
             revision = start.revision + 1
             if initial:
-                yield from self._report(start.overriding_sites, _puts(start))
+                yield self._report(start.overriding_sites, _puts(start))
         elif self._prefix:
             with contextlib.suppress(api_client.ProblemError):  # the keys of that time matter only after a gap
                 self._set_existing(self._read(revision - 1, keys_only=True).items if revision > 1 else ())
@@ -42,14 +42,14 @@ class Watch:
             for batch in kv_requests.watch_changes(
                 self._console, self._key, revision, prefix=self._prefix, previous=previous
             ):
-                yield from self._report(batch.overriding_sites, batch.events)
+                yield self._report(batch.overriding_sites, batch.events)
                 if batch.reset:
                     break
             current = self._read()
             yield from self._close_gap(current)
             revision = current.revision + 1
 
-    def _close_gap(self, current: kv.Ranged) -> Iterator[kv.Event]:
+    def _close_gap(self, current: kv.Ranged) -> Iterator[Sequence[kv.Event]]:
         self._console.message(
             f"some changes before revision {current.revision} are no longer stored; continuing with the current keys"
         )
@@ -59,16 +59,16 @@ class Watch:
             deleted = [name for key, name in sorted(before.items()) if key not in remaining]
         else:
             deleted = [] if self._prefix or remaining else [(self._key, "")]
-        for name, encoding in deleted:
-            yield kv.Event(type="delete", item=kv.Item(key=name, encoding=encoding, mod_revision=current.revision))
-        yield from self._report(current.overriding_sites, _puts(current))
+        items = (kv.Item(key=name, encoding=encoding, mod_revision=current.revision) for name, encoding in deleted)
+        yield [kv.Event(type="delete", item=item) for item in items]
+        yield self._report(current.overriding_sites, _puts(current))
         if before is None and self._prefix:
             raise errors.ConflictError(
                 "cannot report the keys that were deleted, because the store no longer has the revision in --rev",
                 hint="discard the keys that you have, and start again with --initial instead of --rev",
             )
 
-    def _report(self, overriding_sites: int | msgspec.UnsetType, events: tuple[kv.Event, ...]) -> Iterator[kv.Event]:
+    def _report(self, overriding_sites: int | msgspec.UnsetType, events: tuple[kv.Event, ...]) -> Sequence[kv.Event]:
         if overriding_sites and not self._has_named_base:
             self._has_named_base = True
             self._console.message(site_text.describe_use(overriding_sites, self._key))
@@ -77,7 +77,7 @@ class Watch:
                 self._existing.pop(key_requests.key_bytes(event.item), None)
             elif self._existing is not None:
                 self._existing[key_requests.key_bytes(event.item)] = event.item.key, event.item.encoding
-            yield event
+        return events
 
     def _set_existing(self, items: tuple[kv.Item, ...]) -> dict[bytes, tuple[str, str]]:
         self._existing = {key_requests.key_bytes(item): (item.key, item.encoding) for item in items}

@@ -159,7 +159,7 @@ def notice_failure(ctx: context.RequestContext, site: str) -> None:
 async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
     hold_s = server_readers.HOLD_S  # the stage time of a program begins when its answer is known
     while not run.is_outdated:
-        asked_at = ctx.clock.monotonic()
+        requested_at = ctx.clock.monotonic()
         with _logging_errors(run):
             try:
                 await (_watch(ctx, run, run.evaluator, hold_s) if run.evaluator else _prepare(ctx, run))
@@ -167,17 +167,17 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
                 verdict = verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message)
                 await _conclude(ctx, run, verdict)
         with run.waiting():
-            await anyio.sleep(_find_pause_s(ctx, run, asked_at))
+            await anyio.sleep(_find_pause_s(ctx, run, requested_at))
         hold_s = 0.0
 
 
-def _find_pause_s(ctx: context.RequestContext, run: _Run, asked_at: float) -> float:
+def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float) -> float:
     sites, known = set(run.stored.change.reached_sites), ctx.convergence
     connected = (known.targets.get(server) for server, facts in known.facts.items() if facts.links)
     interval_s = max(POLL_S, sum(one is not None and one.site in sites for one in connected) / SERVERS_PER_S)
-    due_s = (due_at := run.evaluator.due_at if run.evaluator else asked_at) - ctx.clock.monotonic()
+    due_s = (due_at := run.evaluator.due_at if run.evaluator else requested_at) - ctx.clock.monotonic()
     # A round shortly before the stage can pass would delay the round that lets it pass.
-    return max(due_s, LEAST_PAUSE_S) if due_at > asked_at and due_s < 1.5 * interval_s else interval_s
+    return max(due_s, LEAST_PAUSE_S) if due_at > requested_at and due_s < 1.5 * interval_s else interval_s
 
 
 async def _follow_failures(ctx: context.RequestContext, run: _Run) -> None:

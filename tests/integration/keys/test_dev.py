@@ -239,8 +239,9 @@ def test_a_schema_from_kv_configure_rejects_a_typo_from_every_client(user):
     (user.root / "shop.json").write_text(schema, encoding="utf-16")
     for value in ("typo", "1"):
         user.run("kv", "put", "shop/port", value)
-    configure = ("kv", "configure", "shop/", "--history", "--schema", "shop.json", "--yes")
+    configure = ("kv", "configure", "shop/", "--publish", "--history", "--schema", "shop.json", "--yes")
     assert user.run(*configure).returncode == 0
+    assert "publish" in user.run("show", "active", "--document").stdout
     assert user.run(*configure).stdout.startswith("unchanged")
 
     message = "the schema rejects shop/port: expected an integer (rule `type`)"

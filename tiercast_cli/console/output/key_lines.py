@@ -1,13 +1,15 @@
 """Defines the output of `tiercast kv export` and `tiercast backup export`."""
 
 import base64
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 
 from tiercast import errors
-from tiercast.api import site_values
+from tiercast.api import kv, site_values
 from tiercast.common import key_names, wording
+from tiercast.connection import key_requests
 
 BASE_HELP: Final = "Leave out the schemas and the sections of owned folders."
 
@@ -40,6 +42,21 @@ def partial_folder_error(folder: str) -> errors.RefusedError:
     return errors.RefusedError(
         f"some of these keys have values by site, which belong to the whole folder {shown}",
         hint=f"export {shown} instead, or add --base to leave out the values by site",
+    )
+
+
+class _TextLine(msgspec.Struct, gc=False):
+    key: str
+    value: str
+
+
+def format_items(items: Iterable[kv.Item]) -> str:
+    """Return the lines for the items of a response."""
+    return "".join(
+        format_line(key_requests.key_bytes(item), item.data)
+        if item.encoding
+        else msgspec.json.encode(_TextLine(item.key, item.value)).decode() + "\n"
+        for item in items
     )
 
 

@@ -44,10 +44,9 @@ def format_structured(form: str, body: bytes) -> str | None:
     if form == "json":
         return msgspec.json.format(body, indent=2).decode()
     if form == "yaml":
-        import yaml  # noqa: PLC0415 30 ms that no other form needs
+        from tiercast_cli.console.output import yaml_text  # noqa: PLC0415 30 ms that no other form needs
 
-        text: str = yaml.safe_dump(msgspec.json.decode(body), sort_keys=False, allow_unicode=True)
-        return text
+        return yaml_text.dump(msgspec.json.decode(body))
     return None
 
 
@@ -71,12 +70,15 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
     If the table is too wide, its last column is wrapped. If too little space remains for wrapping, the columns that
     do not fit are printed below their row as `name: value`.
     """
-    cells = [list(head), *([session.clean(cell).replace("\n", " ") or EMPTY for cell in row] for row in rows)]
-    widths = [max(len(row[index]) for row in cells) for index in range(len(head))]
+    columns = [_clean(column) for column in zip(head, *rows, strict=True)]
+    cells, widths = list(zip(*columns, strict=True)), [max(map(len, column)) for column in columns]
     context = click.get_current_context(silent=True)
     console = context.find_object(session.Session) if context else None
     limit = console.width - indent if console and console.width else sys.maxsize
     starts = [0, *itertools.accumulate(width + len(GAP) for width in widths)]
+    if starts[-1] - len(GAP) <= limit:
+        template = "".join(f"%-{width}s{GAP}" for width in widths[:-1]) + "%s"
+        return [[(template % row).rstrip()] for row in cells]
     space = limit - starts[-2]
     wraps = space >= WRAPPED_COLUMNS and all(len(word) <= space for row in cells for word in row[-1].split())
     column_count = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
@@ -94,6 +96,14 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
             lines += [f"{GAP}{line}" for line in _wrap("; ".join(below), limit - len(GAP))]
         result.append(lines)
     return result
+
+
+def _clean(column: Sequence[str]) -> list[str]:
+    """Prepare a header and its cells for printing."""
+    name, *cells = column
+    if not "".join(cells).isprintable():
+        cells = [session.clean(cell).replace("\n", " ") for cell in cells]
+    return [name, *[cell or EMPTY for cell in cells]]
 
 
 def _wrap(text: str, width: int) -> list[str]:

@@ -1,4 +1,4 @@
-"""Defines `tiercast kv configure`, which gives a prefix a history or a schema by changing the active document."""
+"""Defines `tiercast kv configure`, which publishes a prefix, or gives it a history or a schema, in the document."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -33,6 +33,7 @@ _Changes = dict[tuple[str, ...], object]
     )
 )
 @click.argument("prefix")
+@click.option("--publish", is_flag=True, help="Copy the keys to every server.")
 @click.option("--history/--no-history", default=None, help="Start or stop recording the changes of the keys.")
 @click.option("--schema", "file", metavar="FILE", help="Check every write against this JSON Schema.")
 @click.option("--no-schema", is_flag=True, help="Remove the schema.")
@@ -40,15 +41,23 @@ _Changes = dict[tuple[str, ...], object]
 @options.overwrite
 @options.change
 @printing.output_option("table", "json", "yaml")
-def configure(prefix: str, file: str | None, *, history: bool | None, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
-    """Give the keys under a prefix a history or a schema.
+def configure(
+    prefix: str,
+    file: str | None,
+    *,
+    publish: bool,
+    history: bool | None,
+    no_schema: bool,
+    **given: Any,  # noqa: ANN401 click's options, each typed where it is declared
+) -> int:
+    """Publish the keys under a prefix, or give them a history or a schema.
 
     The command changes the section `keys` of the active document, shows the plan and applies it. To give a
     folder a schema that its team can change, use `tiercast kv apply --schema` instead.
     """
     console = session.current()
-    if (history is None and file is None and not no_schema) or (file is not None and no_schema):
-        raise errors.UsageError("give --history or --no-history, or one of --schema FILE and --no-schema")
+    if (history is None and file is None and not (publish or no_schema)) or (file is not None and no_schema):
+        raise errors.UsageError("give --publish, --history or --no-history, or one of --schema FILE and --no-schema")
     _check_prefix(prefix)
     if file is not None and not prefix.endswith("/"):
         raise errors.UsageError("the prefix of a schema must end with a slash", hint=f"write {prefix}/")
@@ -62,6 +71,11 @@ def configure(prefix: str, file: str | None, *, history: bool | None, no_schema:
     active, document = documents.read_active(client)
     assert active.revision is not None, "one is active"
     changes = _history_changes(document, prefix, is_wanted=history) if history is not None else {}
+    published = document.keys.publish if document.keys else ()
+    if publish and not published_keys.absolute_key(prefix).startswith(
+        tuple(map(published_keys.absolute_key, published))
+    ):
+        changes["keys", "publish"] = [*published, prefix]
     if schema is not None or no_schema:
         changes |= _schema_changes(document, prefix, schema)
     files, notes = _edited_files(active, document, changes)

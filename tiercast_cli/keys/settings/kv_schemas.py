@@ -55,7 +55,8 @@ class Schemas:
 
     def hides(self, key: bytes) -> bool:
         """Return whether a key is or contains a `writeOnly` field, before or after the change."""
-        return any(key.startswith(prefix) and holds_secret(key) for prefix, holds_secret in self._masks)
+        masks = self._masks
+        return bool(masks) and any(key.startswith(prefix) and holds_secret(key) for prefix, holds_secret in masks)
 
     @functools.cached_property
     def _masks(self) -> list[tuple[bytes, Callable[[bytes], bool]]]:

@@ -10,6 +10,7 @@ from tests.support import terminal
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.connection import key_requests
+from tiercast_cli.console.output import printing
 
 Verb = base.Verb
 FORGING = kv.Item(key="/kv/a\n44  delete  /kv/b", value="1", mod_revision=43)
@@ -93,3 +94,12 @@ def test_an_import_skips_the_keys_that_only_servers_write_and_says_so(cli):
         "kv", "import", "--dry-run", stdin="\n".join(json.dumps({"key": key, "value": ""}) for key in keys).encode()
     )
     assert (done.exit, "skipped 2 keys" in done.stderr, "1 new" in done.stderr) == (0, True, True)
+
+
+def test_yaml_output_keeps_the_type_of_every_value():
+    value = {
+        "texts": ["no", "1", "", "null", "a: b", "two\nlines", "é😀", "2027-01-05"],
+        "others": [1, 1.0, 1e30, True],
+    }
+    value |= {"1": None, "empty": {}, "none": []}
+    assert repr(yaml.safe_load(printing.format_structured("yaml", json.dumps(value).encode()))) == repr(value)

@@ -319,7 +319,7 @@ def test_exported_keys_are_imported_byte_for_byte(cli: terminal.Terminal, tmp_pa
     ]
     file = tmp_path / "keys"
     file.write_bytes(cli.written("kv", "export"))
-    assert cli.system.request(Verb.KV_GET).after == leased.key
+    assert cli.system.request(Verb.KV_GET).after == leased.name
     absent = tuple(kv.Response(op="get") for _ in pairs)
     cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=absent), PUT]
     done = cli.run("kv", "import", str(file))
