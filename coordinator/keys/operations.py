@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator.keys import acks, followers, guarded, key_leases, previous_values, replay
+from coordinator.keys import acks, followers, guarded, key_leases, previous_values, replay, staged_writes
 from coordinator.keys.outbox import backlogs
 from coordinator.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
 from coordinator.request import context
@@ -29,6 +29,7 @@ from tiercast_core.support import rate_limit
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
 EVENT_BYTES = 150  # of an event in a response, besides its key and value
+RECORDS_S = 0.25  # the longest delay of a watch's response until the leader's copy of the records has its transaction
 
 
 class ReadSpace(Protocol):
@@ -100,6 +101,18 @@ class ReadAccess(abc.ABC):
         """Count the sites that have their own value for a key, or for any key with a prefix."""
         return 0
 
+    async def find_staged(self, prefix: bytes, revision: int, *, is_write: bool) -> tuple[int, ...] | msgspec.UnsetType:
+        """Return the field `staged` of a response. With `is_write`, a watch has just received that revision."""
+        if not prefix.endswith(b"/") or prefix.startswith(ack_keys.PREFIX):
+            return msgspec.UNSET
+        return (
+            staged_writes.find(await self.read_staged(revision, is_write=is_write), prefix, revision) or msgspec.UNSET
+        )
+
+    @abc.abstractmethod
+    async def read_staged(self, revision: int, *, is_write: bool) -> staged_writes.Records:
+        """Return the records of the staged changes."""
+
     @abc.abstractmethod
     def reporters(self, found: Iterable[bytes]) -> tuple[kv_types.Reporter, ...]:
         """Describe the servers that have reported any of these keys."""
@@ -140,6 +153,15 @@ class Access(ReadAccess):
         revision = revision or (await acks.current(self._ctx)).revision + 1
         return acks.Watch(self._ctx, self._caller, prefix, revision), revision
 
+    async def read_staged(self, revision: int, *, is_write: bool) -> staged_writes.Records:
+        usage = self.space.usage
+        if not usage.is_counted:  # after a failover
+            return staged_writes.to_records(await self.space.store.scan(keys.KV_STAGED))
+        if is_write and usage.revision < revision:
+            with anyio.move_on_after(RECORDS_S):
+                await usage.wait_for_revision(revision)
+        return self.space.owned.staged
+
     def reporters(self, found: Iterable[bytes]) -> tuple[kv_types.Reporter, ...]:
         return backlogs.reporters(self._ctx, found)
 
@@ -179,6 +201,7 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
         items=_items(items[:fitting], request),
         more=more,
         reporters=reporters,
+        staged=msgspec.UNSET if exact else await access.find_staged(prefix, page.revision, is_write=False),
         overriding_sites=access.count_overriding_sites(prefix, is_prefix=not exact) or msgspec.UNSET,
         is_development=(not exact and settings.is_development_server()) or msgspec.UNSET,
     )
@@ -285,6 +308,9 @@ class Feed:
             total_bytes = sum(EVENT_BYTES + len(event.item.key) + len(event.item.value) for event in events)
             await reserve(min(total_bytes + previous_bytes, limits.KV_PAGE_BYTES))
         response = await _watch_response(events, previous, revision, self._encoding)
+        written = response.events[-1].item.mod_revision
+        if not self._exact and (staged := await self._access.find_staged(self._prefix, written, is_write=True)):
+            response = msgspec.structs.replace(response, staged=staged)
         self._next_revision = response.revision + 1
         if response.revision < revision:
             self.pause()

@@ -17,14 +17,14 @@ from coordinator.keys import followers, operations
 from coordinator.keyspace import key_access
 from coordinator.keyspace.stages import record
 from coordinator.request import authentication, context, permissions
-from coordinator.settings import rejections, secret_reports, server_readers, site_readers
+from coordinator.settings import client_turns, rejections, secret_reports, server_readers, site_readers
 from coordinator.settings.staged import controller
 from coordinator.state import keys, token_table
 from tiercast import errors
 from tiercast.api import base, readers, routes, staged_changes
 from tiercast.common import key_names, limits
 from tiercast_core import names
-from tiercast_core.propagation.keys import reader_table, turn_grants, turns
+from tiercast_core.propagation.keys import reader_table
 from tiercast_core.trust import tokens
 
 LISTED = 1000  # programs in one response
@@ -37,11 +37,8 @@ async def acknowledge(ctx: context.RequestContext, caller: context.Caller, reque
     """Raises the errors of `_record`. On a direct connection, the ID of the request is that of the connection."""
     table = ctx.component(followers.Reports).table
     connection = caller.request if caller.request in table.connections else ""
-    ack, acked = _record(ctx, caller, request, connection), readers.Acked()
-    if ack.turn is not None:
-        now, is_collecting = ctx.clock.monotonic(), followers.collecting_s(ctx) > 0
-        canary_s = _find_canary_s(ctx, ack.prefix) if ack.turn.phase == "asking" else 0.0
-        acked = turn_grants.answer(table, caller.name, ack, now, is_collecting=is_collecting, canary_s=canary_s)
+    ack = _record(ctx, caller, request, connection)
+    acked = client_turns.answer(ctx, caller.name, ack)
     if site_readers.misses_own_values(ctx, ack):
         return msgspec.structs.replace(
             acked,
@@ -51,20 +48,12 @@ async def acknowledge(ctx: context.RequestContext, caller: context.Caller, reque
     return acked
 
 
-def _find_canary_s(ctx: context.RequestContext, prefix: str) -> float:
-    """Return for how long the first replica must be ready with a staged change of the folder, or 0 without one."""
-    assert ctx.kv is not None, "the leader always has a keyspace"
-    own = (one.change for folder, one in ctx.kv.owned.staged.items() if reader_table.overlap(folder.decode(), prefix))
-    running = (one for one in own if one.state == staged_changes.RUNNING and one.is_written)
-    return max((turns.canary_time_s(one.stage_s) for one in running), default=0.0)
-
-
 def try_record(ctx: context.RequestContext, token: str, ack: readers.Ack, connection: str) -> bool:
     """Like `acknowledge` with its checks of the caller, but with the leader's copy of the tokens, which spares a read.
     The copy may lag for a moment, but a report reveals nothing. Return False if the copy has no such valid token,
     or if the program must get a warning or the response to its turn.
     """
-    if ack.turn is not None or site_readers.misses_own_values(ctx, ack):
+    if ack.turn is not None or ack.staged or site_readers.misses_own_values(ctx, ack):
         ctx.component(followers.Reports).table.connections.setdefault(connection, reader_table.Connection())
         return False
     stored = ctx.component(token_table.TokenTable).records.get(tokens.public_id(token) or "")

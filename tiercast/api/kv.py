@@ -91,6 +91,8 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     """If some of the keys are reported keys, their servers."""
     overriding_sites: int | msgspec.UnsetType = msgspec.UNSET
     """The number of sites that have their own values for the requested keys, if there are any."""
+    staged: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
+    """For a folder, the revisions at which it was written by staged changes that were still running at `revision`."""
     is_development: bool | msgspec.UnsetType = msgspec.UNSET
     """Set by a development server, on which a program may start with its defaults."""
 
@@ -238,6 +240,8 @@ class Watched(msgspec.Struct, frozen=True, kw_only=True):
     reset: bool = False
     overriding_sites: int | msgspec.UnsetType = msgspec.UNSET
     """As in `Ranged`, but only in the response to a long poll."""
+    staged: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
+    """As in `Ranged`, but only in a response with events."""
 
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

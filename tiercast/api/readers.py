@@ -114,10 +114,15 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     ready_timeout_s: _Seconds = 0.0
     """How long the program may take to become ready. It is sent only while the latest keys are not confirmed."""
     turn: Turn | None = None
+    staged: int = 0
+    """If the program takes its settings while it runs, the revision of a staged change for which it asks for a turn."""
+    has_waited: bool = False
+    """Whether a coordinator has responded that another process goes first with that change."""
 
     @property
     def awaits_turn(self) -> bool:
-        return not self.closed and self.turn is not None and self.turn.phase == "asking" and not self.turn.has_rejected
+        is_asking = self.turn is not None and self.turn.phase == "asking" and not self.turn.has_rejected
+        return not self.closed and (is_asking or bool(self.staged))
 
 
 class Acked(msgspec.Struct, frozen=True, kw_only=True):

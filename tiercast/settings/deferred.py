@@ -20,6 +20,7 @@ class DeferredSettings(live.Settings[_M]):
     following snapshots, for as long as they have equal settings. Only `save` waits, for the disk.
     """
 
+    _TAKES_TURNS = False  # the supervisor takes them for its restarts
     _ALLOW_EMPTY = "--allow-empty"
 
     def __init__(
@@ -146,6 +147,7 @@ def _are_equal(one: live.Converted[_M] | None, other: live.Converted[_M] | None)
 class OneOffSettings(live.Settings[_M]):
     """The settings of a program that nobody watches, so that they never count as good."""
 
+    _TAKES_TURNS = False
     _ALLOW_EMPTY = "--allow-empty"
 
     def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:

@@ -3,8 +3,8 @@
 Invariants:
 
 - The settings are always those of one store revision, at which they were valid. One assignment replaces them, so
-  neither a reader nor a fork sees a part of a change.
-- Whenever the settings may differ from the store, `error` says why, and the reason has been logged.
+  neither a reader nor a fork sees a part of a change. Only a staged change that awaits this process's turn is left out.
+- Whenever the settings may otherwise differ from the store, `error` says why, and the reason has been logged.
 - The value of a secret is part of no message, and of no file but the cache for secrets.
 """
 
@@ -26,11 +26,12 @@ from tiercast import errors, transport
 from tiercast.api import readers
 from tiercast.common import key_tree, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
-from tiercast.settings import base_settings, caches, callbacks, models, reports, secret_defaults, sources
+from tiercast.settings import base_settings, caches, callbacks, models, reports, secret_defaults, sources, staged_keys
 
 READ_S = 3.0  # the longest wait for the store if other valid settings are at hand
 POLL_S = 1.0  # between the reads of a process that cannot keep a thread running
 RETRY_S = 5.0  # after a failed read of such a process, and after a rejected watch
+ANSWER_S = 0.02  # between the checks of a starting process for the response to its request for a turn
 WORKER_S = 1.0  # a forked child that lives this long counts as a worker, even if it has not read the settings
 
 _M = TypeVar("_M")
@@ -78,8 +79,14 @@ class Rejection(NamedTuple):
 class _Process:
     """How one process keeps its settings current."""
 
-    def __init__(self, reporter: reports.Reporter) -> None:
-        self.owner, self.lock, self.reporter = ownership.Owner(), threading.RLock(), reporter
+    def __init__(
+        self, client: object, source: sources.Source, program: str, get_status: Callable[[], reports.Status]
+    ) -> None:
+        self.owner, self.lock = ownership.Owner(), threading.RLock()
+        self.turn = staged_keys.Turn(source, self.interrupt)
+        self.reporter = reports.Reporter(
+            client, source.prefix, program, source.send_report and self.turn.send, get_status
+        )
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.last_call: callbacks.Outcome | None = None
         self.acknowledging = threading.Lock()
@@ -87,10 +94,15 @@ class _Process:
         self.read_at = -math.inf
         """The time from which a reader first asks the store, which is never if the thread runs."""
 
+    def interrupt(self) -> None:
+        """Make the thread end, or else read the folder again."""
+        self.runtime.interrupt()
+
 
 class Settings(closable.Closable, Generic[_M]):
     """The settings in a folder of keys, which a background thread keeps current until `close` is called."""
 
+    _TAKES_TURNS = True
     _ALLOW_EMPTY = "allow_empty=True"
 
     def __init__(
@@ -117,10 +129,8 @@ class Settings(closable.Closable, Generic[_M]):
         self._rejection: Rejection | None = None
         self._warnings: dict[str, object] = {}
         self._on_change: Callable[[_M], object] | None = None
-        self._program, send = program or reports.program_name(), source.send_report
-        self._process = ownership.PerProcess(
-            lambda: _Process(reports.Reporter(client, self.prefix, self._program, send, self._get_status))
-        )
+        self._program = program or reports.program_name()
+        self._process = ownership.PerProcess(lambda: _Process(client, source, self._program, self._get_status))
         self._is_running = False
         super().__init__(client)
 
@@ -142,7 +152,7 @@ class Settings(closable.Closable, Generic[_M]):
     def close(self) -> None:
         """Stop following the keys. `current` keeps its last value."""
         self._is_running = False
-        self._process.get().runtime.interrupt()
+        self._process.get().interrupt()
         self._process.get().reporter.close()
 
     def __enter__(self) -> Self:
@@ -161,8 +171,7 @@ class Settings(closable.Closable, Generic[_M]):
             await self._start(runtime)
         except errors.TiercastError as error:
             self._caches.note_read(error)
-            if isinstance(error, models.InvalidSettingsError):
-                self._process.get().reporter.close(has_failed=True)
+            self._process.get().reporter.close(has_failed=isinstance(error, models.InvalidSettingsError))
             raise
         self._on_change, self._is_running = on_change, True
         _started.add(self)
@@ -242,18 +251,47 @@ class Settings(closable.Closable, Generic[_M]):
 
     async def _read(self, runtime: runtimes.Runtime) -> None:
         """Bring the state up to date for a caller who is waiting."""
-        is_first = self._state is None
         try:
-            found = await self._source.read(runtime if is_first else runtimes.Limited(runtime, READ_S), retry=is_first)
+            found = await self._read_source(runtime)
+            if found.staged and self._TAKES_TURNS and not self._is_running:
+                found = await self._join_staged_change(runtime, found)
         except runtimes.Interrupted:
             raise errors.UnreachableError(f"no answer from {self._source.place}: timed out") from None
         self._accept(found)
 
+    async def _read_source(self, runtime: runtimes.Runtime) -> sources.Snapshot:
+        is_first = self._state is None
+        self._process.get().turn.note_read()
+        return await self._source.read(runtime if is_first else runtimes.Limited(runtime, READ_S), retry=is_first)
+
+    async def _join_staged_change(self, runtime: runtimes.Runtime, found: sources.Snapshot) -> sources.Snapshot:
+        """Ask for a turn at the start. Without one, start as the other processes run, with the earlier keys."""
+        assert isinstance(self._source, sources.Store)
+        process, deadline = self._process.get(), time.monotonic() + READ_S
+        turn = process.turn
+        while (wanted := turn.ask(found)) and turn.answered != wanted and time.monotonic() < deadline:
+            process.reporter.update()
+            while turn.answered != wanted and time.monotonic() < deadline:
+                await runtime.sleep(ANSWER_S)
+            found = await self._read_source(runtime)
+        if wanted:
+            try:
+                self._state = self._to_converted(
+                    await self._source.read_before(runtimes.Limited(runtime, READ_S), wanted)
+                )
+            except (
+                errors.ConflictError,
+                models.InvalidSettingsError,
+            ):  # the store has forgotten them, or they are wrong
+                if self._state is None:
+                    turn.skip(found)
+        return found
+
     def _follow(self, process: _Process) -> None:
         """After an outage, all keys are read again, so that `error` is cleared even if no key has changed."""
         is_resuming = False
-        with contextlib.suppress(runtimes.Interrupted):
-            while self._is_running and not process.owner.is_inherited:  # the threads of gevent survive a fork
+        while self._is_running and not process.owner.is_inherited:  # the threads of gevent survive a fork
+            try:
                 pause_s = transport.PAUSE_S
                 try:
                     self._watch(process, is_resuming=is_resuming)
@@ -270,8 +308,11 @@ class Settings(closable.Closable, Generic[_M]):
                         self._log_error(error)
                 is_resuming = True
                 runtimes.run(process.runtime.sleep(pause_s))
+            except runtimes.Interrupted:
+                process.runtime = runtimes.Limited(runtimes.BLOCKING)
 
     def _watch(self, process: _Process, *, is_resuming: bool) -> None:
+        process.turn.note_read()
         with contextlib.closing(self._source.follow(process.runtime, process.reporter)) as snapshots:
             for number, snapshot in enumerate(snapshots):
                 if not self._is_running or process.owner.is_inherited:
@@ -285,6 +326,8 @@ class Settings(closable.Closable, Generic[_M]):
     def _accept(self, snapshot: sources.Snapshot) -> None:
         """Make a snapshot the current settings. Raises `InvalidSettingsError` if it is invalid."""
         old = self._state
+        if old is not None and self._TAKES_TURNS:
+            snapshot = self._process.get().turn.hold_back(old.snapshot.keys, snapshot, self._converter.uses)
         self._caches.note_read(None)
         try:
             new = self._convert_change(old, snapshot)
@@ -387,7 +430,8 @@ class Settings(closable.Closable, Generic[_M]):
     def _get_status(self) -> reports.Status:
         in_use, rejection = self._in_use, self._rejection  # in this order, because a change clears the rejection first
         status, failure = in_use if rejection is None else rejection.add_to(in_use), self._callback_error
-        return status._replace(callback_error=failure) if failure else status
+        staged, has_waited = self._process.get().turn.request
+        return status._replace(callback_error=failure or status.callback_error, staged=staged, has_waited=has_waited)
 
     def _convert(self, snapshot: sources.Snapshot) -> _M:
         used, hint = {name: text for name, text in snapshot.texts.items() if self._converter.uses(name)}, ""

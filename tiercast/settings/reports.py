@@ -55,6 +55,8 @@ class Status(NamedTuple):
     secrets: readers.SecretsInUse | None = None
     restarts: bool = False
     ready_timeout_s: float = 0.0
+    staged: int = 0
+    has_waited: bool = False
 
 
 class Reporter:
@@ -95,7 +97,8 @@ class Reporter:
         a thread that waits for the watch notices if the connection fails, so a periodic report requires one.
         """
         stream = self.watch and self.watch.active_stream()
-        if self._failures or self.needs_response or not stream or (is_periodic and stream[1].wake is None):
+        needs_response = self.needs_response or self._get_status().staged
+        if self._failures or needs_response or not stream or (is_periodic and stream[1].wake is None):
             return False
         body = msgspec.json.encode(self._next_ack())
         if not self.is_closed:  # checked afterwards, so that the last report has the highest number
@@ -138,6 +141,7 @@ class Reporter:
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
+            staged=status.staged, has_waited=status.has_waited,
         )  # fmt: skip
 
     def _run(self) -> None:

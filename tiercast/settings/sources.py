@@ -14,8 +14,8 @@ from typing import Literal
 
 import msgspec
 
-from tiercast import errors, items, transactions, transport, watches
-from tiercast.api import kept_values, kv, secrets
+from tiercast import errors, items, operations, transactions, transport, watches
+from tiercast.api import kept_values, kv, readers, secrets
 from tiercast.common import key_names, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket
 from tiercast.connection.portable import agent, exceptions, runtimes
@@ -64,10 +64,17 @@ class Snapshot(msgspec.Struct, frozen=True):
     secrets: Secrets = Secrets()
     is_stale: bool = False
     """Whether the keys come from a server that has not heard from the coordinator for a long time."""
+    staged: tuple[int, ...] = ()
+    """The revisions at which running staged changes have written the folder."""
+    revisions: dict[str, int] = {}
+    """With `staged`, when each key was last written, or 0 for a time before these changes. It may have deleted keys."""
 
     @property
     def texts(self) -> Texts:
         return self.keys | self.secrets.texts
+
+
+_EMPTY = Snapshot({}, 0)
 
 
 class OutageError(Exception):
@@ -127,8 +134,20 @@ class Store:
         if found.overriding_sites and (notify := self.on_overrides):
             self.on_overrides = None
             notify(found.overriding_sites)
+        events = [kv.Event(type="put", item=item) for item in found.items]
+        return await self._advance(
+            api, _EMPTY, operations.Changes(found.revision, tuple(events), staged=found.staged or ())
+        )
+
+    async def read_before(self, runtime: runtimes.Runtime, revision: int) -> Snapshot:
+        """Return the keys from before a write, with the secrets of the last read."""
+        wanted = {"key": self.prefix, "prefix": True}
+        found = await key_requests.read_all(self._get_api().on(runtime).once().read, wanted, revision - 1)
         keys = _apply(self.prefix, {}, (kv.Event(type="put", item=item) for item in found.items))
-        return await self._add_secrets(api, keys, found.revision)
+        return Snapshot(keys, found.revision, self._known)
+
+    def ask_for_turn(self, ack: readers.Ack) -> readers.Acked:
+        return reports.post_ack(self._get_api(), ack)
 
     async def read_kept(self, runtime: runtimes.Runtime, program: str, replica_set: str = "") -> Snapshot | None:
         """Return the keys with which the program's replicas run, if any, with the secrets of the last read."""
@@ -150,10 +169,18 @@ class Store:
                 if (changes := runtimes.run(watch.advance(api, wait_s))) is None:
                     reporter.repeat()
                 elif changes.events or changes.reset:
-                    keys = _apply(self.prefix, {} if changes.reset else snapshot.keys, changes.events)
-                    yield (snapshot := runtimes.run(self._add_secrets(api, keys, changes.revision)))
+                    yield (snapshot := runtimes.run(self._advance(api, _EMPTY if changes.reset else snapshot, changes)))
                 elif self.has_secrets:
-                    yield (snapshot := runtimes.run(self._add_secrets(api, snapshot.keys, snapshot.revision)))
+                    same = operations.Changes(snapshot.revision, (), staged=snapshot.staged)
+                    yield (snapshot := runtimes.run(self._advance(api, snapshot, same)))
+
+    async def _advance(self, api: transport.Transport, old: Snapshot, changes: operations.Changes) -> Snapshot:
+        new = await self._add_secrets(api, _apply(self.prefix, old.keys, changes.events), changes.revision)
+        if not changes.staged:
+            return new
+        written = {one.item.name.removeprefix(self.prefix): one.item.mod_revision for one in changes.events}
+        revisions = dict.fromkeys(old.keys, 0) | old.revisions | written
+        return msgspec.structs.replace(new, staged=changes.staged, revisions=revisions)
 
     async def _add_secrets(self, api: transport.Transport, keys: Texts, revision: int) -> Snapshot:
         """A change of the keys causes a check too, so that a new user name never arrives before its password."""

@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator.api.direct import backend
 from coordinator.auth import accounts
-from coordinator.keys import operations, streams
+from coordinator.keys import operations, staged_writes, streams
 from coordinator.keyspace import ack_keys, ceilings
 from coordinator.mic import dispatch
 from coordinator.request import context, permissions
@@ -49,6 +49,7 @@ class _Rules(msgspec.Struct, frozen=True):
 class _Access(operations.ReadAccess):
     """The access to the keys that a standby can serve."""
 
+    space: "Standby"
     reported: upward_keys.Matcher
     identity: object
     """The result of `Standby.identify` when the request was authorized."""
@@ -60,6 +61,9 @@ class _Access(operations.ReadAccess):
             return super()._check_permission(key, writes=writes)
         except errors.NotAllowedError:
             raise _referral_error() from None
+
+    async def read_staged(self, revision: int, *, is_write: bool) -> staged_writes.Records:  # noqa: ARG002
+        return await self.space.staged.read(revision)
 
     def reporters(self, found: Iterable[bytes]) -> tuple[kv.Reporter, ...]:
         if any(map(self.reported.matching_prefix, found)):
@@ -76,6 +80,7 @@ class Standby:
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.RateLimit(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self.ceilings = ceilings.Ceilings()
+        self.staged = staged_writes.StandbyRecords(store, clock)
         self.requests: collections.Counter[tuple[str, str]] = collections.Counter()
         self.is_serving = False
         """Whether the store was intact and had an active coordinator at the last check."""

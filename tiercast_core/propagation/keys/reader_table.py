@@ -249,9 +249,13 @@ class Table:
             return None
         return self._replica_sets.setdefault((account, ack.prefix, ack.turn.name), replica_reports.ReplicaSet(SILENT_S))
 
+    def get(self, key: Key) -> Entry | None:
+        """Return the last report of a process, even if it has ended."""
+        return self._by_account[key[0]].get(key) if key[0] in self._by_account else None
+
     def end(self, key: Key, now: float) -> None:
         """Record that a process has ended without a last report."""
-        if key[0] in self._by_account and (entry := self._by_account[key[0]].get(key)) is not None:
+        if (entry := self.get(key)) is not None:
             self._unlist(key)
             entry.silent_at = entry.reported_at
             _end_process(key, entry, now)

@@ -1,0 +1,71 @@
+"""Answers the reports that ask for a turn, from what the running staged changes demand."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from coordinator.keys import followers
+from coordinator.keyspace.stages import observations, record
+from coordinator.request import context
+from tiercast.api import readers
+from tiercast_core.propagation.keys import live_turns, reader_table, turn_grants, turns
+
+
+class _Trials:
+    def __init__(self) -> None:
+        self.by_change: dict[int, dict[reader_table.Key, live_turns.Trial]] = {}
+        """By the revision at which the change has been written, and by account, folder and program."""
+
+
+def answer(ctx: context.RequestContext, account: str, ack: readers.Ack) -> readers.Acked:
+    """Respond to a report that the table has just received."""
+    if ack.turn is None:
+        return _answer_live_process(ctx, account, ack) if ack.staged else readers.Acked()
+    changes = (one.change for one in _list_written(ctx, ack.prefix)) if ack.turn.phase == "asking" else ()
+    canary_s = max((max(one.stage_s, one.probation_s) for one in changes), default=0.0)
+    table, is_collecting = ctx.component(followers.Reports).table, followers.collecting_s(ctx) > 0
+    return turn_grants.answer(
+        table, account, ack, ctx.clock.monotonic(), is_collecting=is_collecting, canary_s=canary_s
+    )
+
+
+def _answer_live_process(ctx: context.RequestContext, account: str, ack: readers.Ack) -> readers.Acked:
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    table, trials, key = ctx.component(followers.Reports).table, ctx.component(_Trials), (account, ack.prefix, ack.id)
+    processes = len(table.by_folder.get(ack.prefix, ()))
+    acked = readers.Acked(next_s=min(max(turns.ASK_S, processes / turns.ASKS_PER_S), readers.REPORT_S))
+    if not ctx.kv.usage.is_counted or ctx.kv.usage.revision < ack.staged:
+        return acked
+    running = {one.change.revision: one.record for one in _list_written(ctx, "")}
+    trials.by_change = {revision: own for revision, own in trials.by_change.items() if revision in running}
+    if ack.staged not in running:
+        return msgspec.structs.replace(acked, turn=readers.TurnDecision(is_granted=True))
+    if (entry := table.get(key)) is None or entry.ack is not ack or ack.closed:  # the report is dropped or delayed
+        return acked
+    own, program = trials.by_change.setdefault(ack.staged, {}), (account, ack.prefix, ack.program)
+    if program not in own:
+        own[program] = live_turns.Trial(_find_terms(running[ack.staged], account, ack.program))
+    decision = own[program].decide(table, key, ctx.clock.monotonic(), is_collecting=followers.collecting_s(ctx) > 0)
+    if decision is None:
+        return acked
+    if decision.is_rejected:
+        entry.ack = msgspec.structs.replace(ack, rejected=ack.staged, reason=decision.reason)
+    else:
+        entry.ack = msgspec.structs.replace(
+            ack, staged=0 if decision.is_granted else ack.staged, postponed=decision.reason
+        )
+    return msgspec.structs.replace(acked, turn=decision)
+
+
+def _find_terms(own: record.Record, account: str, program: str) -> live_turns.Terms:
+    digest = observations.digest("", account, program)
+    has_veto = any(one.digest == digest for one in own.witnesses) and digest not in own.crashing
+    return live_turns.Terms(own.change.revision, own.change.stage_s, has_veto, digest in own.restless)
+
+
+def _list_written(ctx: context.RequestContext, prefix: str) -> Iterator[record.Stored]:
+    """Yield the running changes that have reached the coordinator's clients."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    for folder, one in ctx.kv.owned.staged.items():
+        if one.is_running and one.change.is_written and reader_table.overlap(folder.decode(), prefix):
+            yield one

@@ -1,0 +1,191 @@
+"""Python clients take a staged change in turns. The coordinator's clock advances only when a test says so."""
+
+import asyncio
+import contextlib
+import dataclasses
+import itertools
+import os
+import subprocess
+import sys
+
+import pytest
+
+import tiercast.aio
+from tests.support import conditions, direct_world
+from tiercast import errors
+from tiercast.api import base, kv, readers, staged_changes
+from tiercast.settings import sources, staged_keys
+
+pytestmark = pytest.mark.integration
+V = base.Verb
+FOLDERS = (f"shop{number}/" for number in itertools.count())
+STAGE_S = 0.5
+PROGRAM = """
+import dataclasses, os, signal, sys, tiercast
+
+@dataclasses.dataclass
+class Shop:
+    mode: str
+
+def use(shop):
+    with open("used", "a") as file:
+        print(sys.argv[1], shop.mode, file=file)
+    if shop.mode == "fatal":
+        os._exit(1)
+
+use(tiercast.Client().settings(sys.argv[2], Shop, on_change=use).current)
+signal.pause()
+"""
+
+
+@dataclasses.dataclass
+class Shop:
+    mode: str
+    banner: str = ""
+    retired: str = ""
+
+
+@pytest.fixture(scope="module")
+def system(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch, direct_world.running(tmp_path_factory.mktemp("turns")) as running:
+        patch.setattr("tiercast_core.propagation.keys.turns.ASK_S", 0.1)
+        patch.setattr("coordinator.keys.guarded.SCHEMA_COST", 0)
+        patch.setattr("coordinator.settings.staged.controller.POLL_S", 0.1)
+        running.mic.ctx.kv.pace = type(running.mic.ctx.kv.pace)(10**6, 0.001)
+        running.start_standby()
+        yield running
+
+
+class Folder:
+    def __init__(self, system):
+        self.system, self.prefix, self.client = system, next(FOLDERS), system.client()
+        schema = kv.SchemaChange(prefix=self.prefix, text="{}")
+        system.request(V.KV_TXN, kv.Txn(folder=self._guard(), schema=schema))
+        self.client.put(f"{self.prefix}mode", "old")
+        self.client.put(f"{self.prefix}retired", "yes")
+
+    def _guard(self):
+        found = self.system.request(V.KV_GET, kv.Range(key=self.prefix, prefix=True))
+        return kv.FolderGuard(prefix=self.prefix, revision=found["revision"], count=len(found["items"]))
+
+    def stage(self, **values):
+        keys = {self.prefix + name: value for name, value in values.items()}
+        writes = tuple(
+            staged_changes.Write(key=key, value=value, revision=self.client.get(key).mod_revision)
+            for key, value in keys.items()
+        )
+        request = staged_changes.NewChange(folder=self._guard(), writes=writes, stages=(), stage_s=STAGE_S)
+        self.system.request(V.KV_STAGE, request)
+
+    @property
+    def change(self):
+        return self.system.mic.ctx.kv.owned.staged[f"/kv/{self.prefix}".encode()].change
+
+    def await_readers(self, *, current, queued=0):
+        def match():
+            found[:] = self.system.request(V.KV_READERS, readers.ListReaders(prefix=self.prefix))["readers"]
+            waiting = [one for one in found if one["awaits_turn"] and one["postponed"].startswith("its turn comes")]
+            return (sum(one["state"] == "current" for one in found), len(waiting)) == (current, queued)
+
+        found = []
+        conditions.until(match, lambda: f"{current} are current and {queued} wait, not {found}")
+
+    def pass_stage_time(self):
+        self.system.world.clock.now += STAGE_S
+
+    def abort(self):
+        self.system.request(V.KV_ABORT, staged_changes.Abort(prefix=self.prefix))
+
+
+@pytest.fixture
+def folder(system):
+    return Folder(system)
+
+
+def start_asyncio_client(folder):
+    async def start():
+        client = tiercast.aio.Client(folder.system.client())
+        return await client.settings(folder.prefix, Shop)
+
+    return asyncio.run(start())
+
+
+def test_one_process_goes_first_and_the_others_follow_after_the_stage_time(folder):
+    with contextlib.ExitStack() as stack:
+        clients = [folder.system.client(path="standby") for _ in range(3)]
+        running = [stack.enter_context(one.settings(folder.prefix, Shop)) for one in clients]
+        folder.await_readers(current=3)
+        folder.stage(mode="new", retired=None)
+        folder.await_readers(current=1, queued=2)
+        running.append(stack.enter_context(start_asyncio_client(folder)))
+        running.append(stack.enter_context(folder.system.client(path="https").settings(folder.prefix, Shop)))
+        assert (
+            sorted((one.current.mode, one.current.retired) for one in running) == [("new", "")] + [("old", "yes")] * 4
+        )
+
+        folder.client.put(f"{folder.prefix}banner", "sale")
+        conditions.until(lambda: all(one.current.banner == "sale" for one in running), "another write arrives")
+        assert (
+            sorted((one.current.mode, one.current.retired) for one in running) == [("new", "")] + [("old", "yes")] * 4
+        )
+
+        folder.await_readers(current=1, queued=4)
+        folder.pass_stage_time()
+        folder.await_readers(current=5)
+        assert [(one.current, one.error) for one in running] == [(Shop("new", "sale"), None)] * 5
+
+
+def test_a_change_that_goes_back_never_reaches_the_waiting_processes(folder):
+    seen, paths = [], ("https", "https", "https")
+    with contextlib.ExitStack() as stack:
+        for path in paths:
+            stack.enter_context(folder.system.client(path=path).settings(folder.prefix, Shop, on_change=seen.append))
+        folder.await_readers(current=3)
+        folder.stage(mode="new")
+        folder.await_readers(current=1, queued=2)
+        folder.abort()
+        conditions.until(lambda: len(seen) > 1, "the first process goes back")
+        folder.await_readers(current=3)
+    assert [one.mode for one in seen] == ["new", "old"]
+
+
+def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
+    def launch(name):
+        system = folder.system
+        login = {
+            "TIERCAST_SERVER": system.url,
+            "TIERCAST_CA": str(system.ca),
+            "TIERCAST_TOKEN": system.world.token.text,
+        }
+        words = [sys.executable, "-c", PROGRAM, name, folder.prefix]
+        processes[name] = stack.enter_context(subprocess.Popen(words, env=os.environ | login, cwd=tmp_path))
+        stack.callback(processes[name].kill)
+
+    processes = {}
+    with contextlib.ExitStack() as stack:
+        for name in "abc":
+            launch(name)
+        folder.await_readers(current=3)
+        folder.stage(mode="fatal")
+        (first,) = conditions.until(lambda: [name for name in "abc" if processes[name].poll()], "a process ends")
+        folder.system.world.clock.now += 0.1
+        launch(first)
+        conditions.until(lambda: folder.change.state == staged_changes.WENT_BACK, "the change goes back")
+        assert "has ended with these values twice" in folder.change.reason
+        assert [processes[name].poll() for name in "abc" if name != first] == [None, None]
+    assert [line for line in (tmp_path / "used").read_text().splitlines() if "fatal" in line] == [f"{first} fatal"] * 2
+
+
+def test_a_coordinator_that_does_not_know_the_request_lets_the_process_read_again(monkeypatch):
+    def reject(_ack):
+        raise errors.UsageError("unknown field `staged`")
+
+    source, grants = sources.Store(lambda: None, "shop/", None), []
+    monkeypatch.setattr(source, "ask_for_turn", reject)
+    turn, new = staged_keys.Turn(source, lambda: grants.append(1)), sources.Snapshot({"a": "2"}, 7, staged=(7,))
+    new.revisions["a"] = 7
+    assert (turn.hold_back({"a": "1"}, new, bool).keys, turn.request) == ({"a": "1"}, (7, False))
+    turn.send(readers.Ack(prefix="/kv/shop/", id="a", staged=7))
+    assert (grants, turn.hold_back({"a": "1"}, new, bool).keys, turn.request) == ([1], {"a": "1"}, (0, False))
+    turn.note_read()
+    assert turn.hold_back({"a": "1"}, new, bool) is new

@@ -1,0 +1,138 @@
+"""Python clients take a staged change in virtual time, with the real table of reports and the real rule."""
+
+import itertools
+import math
+import random
+
+import pytest
+
+from coordinator.keys import followers
+from tiercast.api import readers
+from tiercast_core.propagation.keys import live_turns, reader_table
+
+OLD, NEW, STAGE_S = 1, 2, 30.0
+
+
+class Process:
+    def __init__(self, replica, pid, revision):
+        self.replica, self.pid, self.revision = replica, pid, revision
+        self.has_waited, self.ends_at, self.reports_at = False, math.inf, 0.0
+
+
+class Service:
+    """Each step is one second. A process that has the change ends after `lifetime_s`."""
+
+    def __init__(self, replicas=3, *, lifetime_s=math.inf, restart_s=2.0, is_observed=True, seed=0, **terms):
+        self.terms, self.rng = live_turns.Terms(NEW, STAGE_S, **terms), random.Random(seed)
+        self.lifetime_s, self.restart_s, self.is_observed, self.exception = lifetime_s, restart_s, is_observed, ""
+        self.now, self.pids, self.starts, self.rejection = 0.0, itertools.count(1), {}, ""
+        self.taken_at = {}
+        self.processes = [Process(replica, next(self.pids), OLD) for replica in range(replicas)]
+        self.elect(collecting_s=0.0)
+        for one in self.processes:
+            self.report(one)
+
+    def elect(self, collecting_s=followers.COLLECTING_S):
+        self.table, self.trial = reader_table.Table(), live_turns.Trial(self.terms)
+        self.complete_at = self.now + collecting_s
+
+    def report(self, one, **fields):
+        ack = readers.Ack(prefix="/kv/a/", id=str(one.pid), host="h", pid=one.pid, revision=one.revision, **fields)
+        one.reports_at = self.now + readers.REPORT_S
+        return self.table.report("shop", ack, self.now, str(one.pid) if self.is_observed else "")
+
+    def end(self, one):
+        self.processes.remove(one)
+        if self.exception:
+            self.report(one, closed=True, callback_error=self.exception)
+        self.table.disconnect(str(one.pid), by_client=True, now=self.now)
+        self.starts[one.replica] = self.now + self.restart_s
+
+    def ask(self, one):
+        key = self.report(one, staged=NEW, has_waited=one.has_waited)
+        decision = self.trial.decide(self.table, key, self.now, is_collecting=self.now < self.complete_at)
+        if decision and decision.is_granted:
+            one.revision, one.ends_at = NEW, self.now + self.lifetime_s
+            self.taken_at.setdefault(one.replica, self.now)
+            self.end(one) if not self.lifetime_s else self.report(one)
+        elif decision:
+            one.has_waited, self.rejection = True, decision.reason if decision.is_rejected else self.rejection
+
+    def run(self, duration_s=300):
+        """Stop as the change goes back."""
+        for _ in range(duration_s):
+            if self.rejection:
+                break
+            self.now += 1
+            for replica in [replica for replica, at in self.starts.items() if at <= self.now]:
+                del self.starts[replica]
+                self.processes.append(Process(replica, next(self.pids), 0))
+            for one in self.rng.sample(self.processes, len(self.processes)):
+                if one.ends_at <= self.now:
+                    self.end(one)
+                elif one.revision != NEW:
+                    self.ask(one)
+                elif one.reports_at <= self.now:
+                    self.report(one)
+        return self
+
+    @property
+    def first(self):
+        return next(one for one in self.processes if one.revision == NEW)
+
+
+@pytest.mark.parametrize(("is_observed", "latest_s"), [(True, 32), (False, 42)])
+def test_the_others_follow_together_after_the_stage_time(is_observed, latest_s):
+    first, *others = Service(20, is_observed=is_observed).run().taken_at.values()
+    assert (first, len(others)) == (1, 19)
+    assert first + STAGE_S <= min(others) <= max(others) <= latest_s
+
+
+@pytest.mark.parametrize("lifetime_s", [0, 1, 15, 29])
+@pytest.mark.parametrize("restart_s", [1, 10, math.inf])
+@pytest.mark.parametrize("is_observed", [True, False])
+def test_a_fatal_value_reaches_one_replica_even_through_a_failover(lifetime_s, restart_s, is_observed):
+    for seed in range(20):
+        service = Service(5, lifetime_s=lifetime_s, restart_s=restart_s, is_observed=is_observed, seed=seed).run(
+            2 + seed
+        )
+        if seed % 2 and not service.rejection:
+            service.elect()
+        assert (len(service.run().taken_at), "has ended with these values" in service.rejection) == (1, True), seed
+
+
+@pytest.mark.parametrize("is_observed", [True, False])
+def test_a_good_change_survives_one_crash_of_the_first_process(is_observed):
+    service = Service(is_observed=is_observed).run(10)
+    service.end(service.first)
+    assert (len(service.run(25).taken_at), len(service.run().taken_at), service.rejection) == (1, 3, "")
+
+
+def test_a_new_leader_finds_the_first_process():
+    service = Service().run(10)
+    service.elect()
+    assert (len(service.run(25).taken_at), len(service.run().taken_at), service.rejection) == (1, 3, "")
+
+
+def test_a_lost_connection_is_no_failure():
+    service = Service().run(5)
+    service.table.disconnect(str(service.first.pid), by_client=True, now=service.now)
+    service.table.connections.clear()
+    assert (len(service.run().taken_at), service.rejection) == (3, "")
+
+
+def test_a_process_that_starts_beside_the_first_one_does_not_take_its_place():
+    service = Service(lifetime_s=15, restart_s=math.inf).run(5)
+    service.starts[3] = service.now
+    assert (len(service.run().taken_at), "has not been restarted" in service.rejection) == (1, True)
+
+
+@pytest.mark.parametrize(("exception", "is_rejected"), [("", False), ("KeyError", True)])
+def test_recycled_workers_fail_only_with_an_exception(exception, is_rejected):
+    service = Service(lifetime_s=8, is_restless=True)
+    service.exception = exception
+    assert (len(service.run().taken_at), "(KeyError)" in service.rejection) == (1 if is_rejected else 3, is_rejected)
+
+
+def test_a_program_without_a_veto_never_rejects():
+    assert not Service(lifetime_s=1, has_veto=False).run().rejection

@@ -1,0 +1,130 @@
+"""Decides when the processes of a program that takes its settings while it runs, such as a Python client, may take a
+staged change. The module is pure, and all times are monotonic.
+
+Invariants:
+
+- One process goes first. The others follow together, once it has lived with the change for the stage time.
+- If the first process fails, only a process that has started since takes its place, and only once.
+"""
+
+import dataclasses
+import math
+from typing import Final, NamedTuple
+
+from tiercast.api import readers
+from tiercast_core.propagation.keys import reader_table
+
+SUCCESSOR_S: Final = 30.0  # for a supervisor to restart the first process; a live one reports again sooner
+_GRANTED: Final = readers.TurnDecision(is_granted=True)
+
+
+class Terms(NamedTuple):
+    """What a staged change demands of one program."""
+
+    revision: int
+    """The revision at which the change has been written."""
+    stage_s: float
+    has_veto: bool = True
+    """Whether the program has worked with the previous values."""
+    is_restless: bool = False
+    """Whether its processes were often replaced before the change, so that only an exception shows a failure."""
+
+
+@dataclasses.dataclass
+class _First:
+    """A process that has gone first."""
+
+    name: str
+    alive_at: float
+    accepted_at: float = math.inf
+    ended_at: float = math.inf
+    """When its end was noticed. A process that has only lost its connection can report again."""
+    exception: str = ""
+
+    def update(self, entry: reader_table.Entry | None, revision: int, now: float) -> None:
+        if entry is None or not _is_alive(entry, now):
+            self.ended_at = min(self.ended_at, now)
+            self.exception = entry.ack.callback_error if entry and entry.ack.closed else ""
+            return
+        is_observed = entry.connection is not None and not entry.connection.has_ended
+        self.ended_at, self.alive_at = math.inf, now if is_observed else entry.reported_at
+        if self.accepted_at == math.inf and _has_tried(entry, revision):
+            self.accepted_at = entry.reported_at
+
+
+class Trial:
+    """The turns of one program during one staged change."""
+
+    def __init__(self, terms: Terms) -> None:
+        self._terms, self._is_proven = terms, False
+        self._firsts: dict[reader_table.Key, _First] = {}
+
+    def decide(
+        self, table: reader_table.Table, key: reader_table.Key, now: float, *, is_collecting: bool
+    ) -> readers.TurnDecision | None:
+        """Answer the last report of a process, and record a grant. Return None while a new leader cannot know whether
+        a process has gone first.
+        """
+        own = table.get(key)
+        assert own is not None
+        if self._is_proven or key in self._firsts:
+            return _GRANTED
+        if not self._firsts and not self._find_first(table, key, own, now, is_collecting=is_collecting):
+            return None if is_collecting else self._grant(key, own, now)
+        for other, one in self._firsts.items():
+            one.update(table.get(other), self._terms.revision, now)
+        last = next(reversed(self._firsts.values()))
+        failed = [one for one in self._firsts.values() if self._has_failed(one)]
+        accepted_at = min((one.accepted_at for one in self._firsts.values() if one not in failed), default=math.inf)
+        self._is_proven = last not in failed and last.alive_at >= accepted_at + self._terms.stage_s
+        if self._is_proven:
+            return _GRANTED
+        if last.ended_at == math.inf:
+            return _wait(f"{self._terms.stage_s:g}s with these values on {last.name}")
+        if last not in failed or (len(failed) == 1 and own.first_reported_at > last.alive_at):
+            return self._grant(key, own, now)
+        if len(failed) == 1 and now < last.ended_at + SUCCESSOR_S:
+            return _wait(f"the restart of {last.name}, which has ended with these values")
+        how = "twice" if len(failed) > 1 else "and has not been restarted"
+        cause = f" ({last.exception})" if last.exception else ""
+        reason = f"not tried, because {last.name} has ended with these values {how}{cause}"
+        return readers.TurnDecision(is_rejected=True, reason=reason)
+
+    def _find_first(
+        self,
+        table: reader_table.Table,
+        key: reader_table.Key,
+        own: reader_table.Entry,
+        now: float,
+        *,
+        is_collecting: bool,
+    ) -> bool:
+        """Look for a process that has gone first under an earlier leader, or that takes no turns."""
+        for other, entry in table.by_folder.get(key[1], {}).items():
+            is_replica = (other[0], entry.ack.program) == (key[0], own.ack.program) and not entry.ack.restarts
+            if is_replica and _has_tried(entry, self._terms.revision) and _is_alive(entry, now):
+                self._grant(other, entry, now)
+                return True
+        if own.ack.has_waited and not is_collecting:
+            self._firsts[key[0], key[1], ""] = _First("the process that went first before the failover", now)
+        return bool(self._firsts)
+
+    def _grant(self, key: reader_table.Key, entry: reader_table.Entry, now: float) -> readers.TurnDecision:
+        self._firsts[key] = _First(f"{entry.ack.host} (pid {entry.ack.pid})", now)
+        return _GRANTED
+
+    def _has_failed(self, one: _First) -> bool:
+        terms = self._terms
+        return one.ended_at < math.inf and terms.has_veto and (bool(one.exception) or not terms.is_restless)
+
+
+def _is_alive(entry: reader_table.Entry, now: float) -> bool:
+    return now < entry.silent_at and not (entry.connection and entry.connection.was_closed_by_client)
+
+
+def _has_tried(entry: reader_table.Entry, revision: int) -> bool:
+    return max(entry.ack.revision, entry.ack.rejected) >= revision
+
+
+def _wait(what: str) -> readers.TurnDecision:
+    return readers.TurnDecision(reason=f"its turn comes after {what}")
