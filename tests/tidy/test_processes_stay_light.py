@@ -55,6 +55,11 @@ def test_a_site_relay_loads_neither_the_coordinator_nor_the_store() -> None:
     )
 
 
+def test_the_etcd_port_of_a_relay_does_not_load_the_coordinator() -> None:
+    names = [f"coordinator.api.etcd.{one}" for one in ("client_certificates", "forwarded_writes", "replica_port")]
+    assert complaint(names, ("coordinator.mic.service",)) == ""
+
+
 def test_a_server_agent_loads_the_list_of_services_only_on_first_use() -> None:
     assert complaint(["nodeagent.servershell.shell"], ("nodeagent.servershell.services.directory",)) == ""
 

@@ -27,7 +27,8 @@ import msgspec
 
 from tiercast.common import backoff, limits
 
-SETTLE_S = 0.5  # so that the puts of one script cause one restart
+SETTLE_S = 0.5  # after a change that closely follows another, so that the puts of one script cause one restart
+FIRST_SETTLE_S = 0.03  # after a single change; the next put of a program arrives sooner
 LONGEST_SETTLE_S = 2.0  # keys that never stop changing still reach the program
 MARGIN_S = 3.0  # by which a run must outlast a failed one, because no two runs take the same time
 PREVIOUS_S = 24 * 3600.0  # a later return to the previous values is an ordinary change
@@ -129,6 +130,7 @@ class Fallback(Generic[V]):
         self._replaced, self._combine = list(recent), combine
         self._failed: list[Mapping[str, str]] = []
         self._started_at = self._ready_at = self._retry_at = self._first_change_at = self._settled_at = math.inf
+        self._last_change_at = -math.inf
         self._is_stable = self._is_run_withdrawn = self._have_all_failed = self._has_newest_failed = False
         self._retries = 0
 
@@ -224,7 +226,8 @@ class Fallback(Generic[V]):
             if self._first_change_at == math.inf:
                 self._first_change_at = now + delay_s
             longest_at = self._first_change_at + LONGEST_SETTLE_S
-            self._settled_at = min(max(now, self._first_change_at) + SETTLE_S, longest_at)
+            settle_s = SETTLE_S if now < self._last_change_at + LONGEST_SETTLE_S else FIRST_SETTLE_S
+            self._settled_at, self._last_change_at = min(max(now, self._first_change_at) + settle_s, longest_at), now
         self.newest = values
         if _same(values, self.running):
             self.running, self._first_change_at, self._is_run_withdrawn = values, math.inf, False

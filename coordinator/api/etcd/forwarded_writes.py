@@ -12,7 +12,7 @@ Invariants:
 import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import anyio
 import grpc
@@ -21,7 +21,6 @@ from google.protobuf import message as protobuf
 
 from coordinator.api.etcd import forms, listener, refusals, service, spans
 from coordinator.keyspace import key_access, transactions
-from coordinator.mic import service as mic_service
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits
@@ -30,6 +29,9 @@ from tiercast_core.hop import parent_requests
 from tiercast_core.propagation import operations
 from tiercast_core.propagation.keys import messages
 from tiercast_core.propagation.parent import requests
+
+if TYPE_CHECKING:  # a site relay would otherwise load the whole coordinator
+    from coordinator.mic import service as mic_service
 
 METHODS = ("Put", "DeleteRange", "Txn")
 LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`
@@ -125,7 +127,7 @@ class UnsentResponseParts:
 
 
 async def execute_write(
-    served: mic_service.Mic, remainders: UnsentResponseParts, write: messages.Write, site: str = ""
+    served: "mic_service.Mic", remainders: UnsentResponseParts, write: messages.Write, site: str = ""
 ) -> messages.Written:
     """On the coordinator, authorize and perform a write that the relay of a site has forwarded."""
     if write.rest:
@@ -139,7 +141,7 @@ async def execute_write(
     return messages.Written(status=status.name, message=message)
 
 
-async def _perform(served: mic_service.Mic, site: names.SiteName, write: messages.Write) -> bytes:
+async def _perform(served: "mic_service.Mic", site: names.SiteName, write: messages.Write) -> bytes:
     row = next((row for row in listener.ROWS if row.method == write.method and row.method in METHODS), None)
     if row is None or row.verb is None or (act := row.unary) is None:
         raise refusals.unsupported_error(write.method[:64])

@@ -8,7 +8,7 @@ import functools
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import msgspec
@@ -36,13 +36,15 @@ from coordinator.api.etcd import (
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
 from coordinator.keys import limit_usage
-from coordinator.mic import service as mic_service
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import limits, redaction
 from tiercast_core.host import descriptors
 from tiercast_core.support import tcp
 from tiercast_core.trust import tls
+
+if TYPE_CHECKING:  # a site relay would otherwise load the whole coordinator
+    from coordinator.mic import service as mic_service
 
 _V = base.Verb
 _KV, _LEASE, _WATCH = "etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Watch"
@@ -234,7 +236,7 @@ class Port:
 class Listener(Port):
     """The etcd port of the active coordinator. If `certificates` is false, a client needs only a token."""
 
-    def __init__(self, served: mic_service.Mic | None, *, certificates: bool = True) -> None:
+    def __init__(self, served: "mic_service.Mic | None", *, certificates: bool = True) -> None:
         """Create the port. If `served` is None, the port has no methods until `install` or `lead` is called."""
         super().__init__({}, json_gateway.reject_non_grpc_request, certificates=certificates)
         self._service: service.Service | None = None
@@ -242,7 +244,7 @@ class Listener(Port):
         if served is not None:
             self.lead(served)
 
-    def lead(self, served: mic_service.Mic) -> service.Service:
+    def lead(self, served: "mic_service.Mic") -> service.Service:
         """Serve all further calls with the active coordinator `served`, and return the service that does so."""
         methods = self._service = service.Service(served, certificates=self._certificates)
         grpc_methods = shortcut.add_shortcuts(methods, methods.grpc_methods(ROWS))

@@ -10,7 +10,7 @@ import functools
 import hashlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import anyio
 import grpc
@@ -25,7 +25,6 @@ from coordinator.api.etcd import (
     not_served,
     refusals,
 )
-from coordinator.mic import service as mic_service
 from coordinator.request import context as request_context
 from coordinator.store import port
 from tiercast import errors
@@ -33,6 +32,9 @@ from tiercast.api import base
 from tiercast.common import limits
 from tiercast_core.host import logs
 from tiercast_core.support import connection_errors
+
+if TYPE_CHECKING:  # a site relay would otherwise load the whole coordinator
+    from coordinator.mic import service as mic_service
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
@@ -148,7 +150,7 @@ class Dispatcher(abc.ABC):
 class Service(Dispatcher):
     """Wraps each method of the etcd API in a gRPC handler that authenticates and authorizes the caller."""
 
-    def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
+    def __init__(self, served: "mic_service.Mic", *, certificates: bool = True) -> None:
         """Create the service. If `certificates` is false, a token alone authenticates the caller."""
         self._mic = served
         self._verified: dict[Hashable, float] = {}

@@ -175,6 +175,15 @@ def test_run_that_completes_its_work_proves_its_values():
     assert (fallback.in_use, fallback.saved, fallback.start(136)) == (NEW, NEW, NEW)
 
 
+def test_a_single_change_restarts_at_once_and_a_second_one_waits_for_more():
+    fallback = after_change()
+    run(fallback, 100)
+    fallback.on_values(Values({"PRINTER": "a"}, 10), 200)
+    assert fallback.restart_at == 200 + settings_fallback.FIRST_SETTLE_S
+    fallback.on_values(Values({"PRINTER": "b"}, 11), 200.01)
+    assert fallback.restart_at == 200.01 + settings_fallback.SETTLE_S
+
+
 def test_changes_in_quick_succession_cause_one_restart_after_the_delay():
     fallback = after_change()
     run(fallback, 100)
