@@ -2,8 +2,8 @@
 
 import contextlib
 import functools
-import os
 import pathlib
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -13,6 +13,7 @@ import msgspec
 from tiercast import errors
 from tiercast.api import kv, site_values
 from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
+from tiercast.connection import key_requests
 from tiercast_cli.console import options, session
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys import kv_requests
@@ -20,12 +21,13 @@ from tiercast_cli.keys.settings import (
     kv_changes,
     kv_checks,
     kv_file,
+    kv_mistakes,
     kv_overwrites,
     kv_schema_file,
     kv_schemas,
     kv_sites_file,
     sections_size,
-    settings_keys,
+    settings_formats,
 )
 from tiercast_core.document.key_schemas import preparation
 
@@ -40,6 +42,9 @@ class _Input(NamedTuple):
     layers: kv_file.Layers
     sites: kv_file.Layers | None
     change: kv.SchemaChange | None
+    prefix: str
+    """As the user has typed it."""
+    has_env_file: bool
 
 
 @click.command(
@@ -52,6 +57,12 @@ class _Input(NamedTuple):
 @click.argument("source", metavar="FILE...", nargs=-1, type=click.Path())
 @click.argument("prefix")
 @click.option("--prune", is_flag=True, help="Delete the keys that the files lack, unless they have a TTL or a lease.")
+@click.option(
+    "--profile",
+    metavar="NAME",
+    multiple=True,
+    help="In a file of Spring, also apply the documents for this profile. The option can be repeated.",
+)
 @click.option("--schema", metavar="FILE", help="Give the folder this JSON Schema, which makes it an owned folder.")
 @click.option("--no-schema", is_flag=True, help="Remove the folder's own schema.")
 @click.option(
@@ -68,7 +79,7 @@ class _Input(NamedTuple):
 )
 @kv_changes.review_options
 def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, `sites` and the fields of `Review`
-    """Make the keys in the folder PREFIX match YAML, JSON or TOML files.
+    """Make the keys in the folder PREFIX match YAML, JSON, TOML, .env or .properties files.
 
     Later files override earlier ones. The command shows the difference, asks for confirmation, and writes the keys, the
     sections and the schema in one transaction. If the difference has changed in the meantime, nothing is written and
@@ -85,9 +96,8 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     folder = to_folder(prefix)
     text = None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode()
     change = kv.SchemaChange(prefix=folder, text=text) if text or no_schema else None
-    layers = _read_layers(console, kv_file.read, source, folder, text or "")
-    if warning := kv_sites_file.find_misplaced(layers):
-        console.message(warning)
+    profiles = [one.strip() for listed in given.pop("profile", ()) for one in listed.split(",")]
+    layers = _read_layers(console, functools.partial(kv_file.read, profiles=profiles), source, folder, text or "")
     if prune and layers.blank and len(source) > 1:
         raise errors.RefusedError(
             f"{layers.blank[0]} is empty, so --prune could delete the keys that it should contain",
@@ -99,7 +109,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
             f"{sites.blank[0]} is empty, so --sites could remove the sections that it should contain",
             hint="leave out the file, or write {} into it",
         )
-    make_plan = functools.partial(_plan, console, folder, _Input(layers, sites, change), prune=prune)
+    has_env_file = settings_formats.ENV in map(settings_formats.format_of_name, source)
+    content = _Input(layers, sites, change, prefix, has_env_file)
+    make_plan = functools.partial(_plan, console, folder, content, prune=prune)
     try:
         plan = make_plan()
     except kv_checks.SchemaError as error:
@@ -119,10 +131,6 @@ def _check_arguments(
         raise errors.UsageError("FILE or PREFIX is missing", hint="give the files first, and then the prefix")
     if not prefix.strip():
         raise errors.UsageError("PREFIX is empty", hint=f"name a folder, or {key_names.ROOT} for all keys")
-    if not prefix.endswith("/") and os.path.isfile(prefix):  # noqa: PTH113 it never raises
-        if len(files) > 1 or schema is not None:
-            raise errors.UsageError(f"the last argument must be PREFIX, but {prefix} is a file", hint="add the folder")
-        console.message(f"warning: {prefix} is taken as PREFIX, although it names a file")
     if "{site}" in prefix:
         console.message(
             "warning: {site} is a placeholder only in the document, so this folder has that literal name, and no site "
@@ -155,15 +163,20 @@ def _read_layers(
 def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) -> kv_changes.Plan:
     stored, usage = kv_changes.read_keys(console, folder), kv_requests.read_usage(console)
     plan = kv_changes.Plan(folder, _read_schemas(console, folder, given.change))
-    wanted = kv_file.to_keys(given.layers, folder, plan.schemas.resulting.stored)
+    kv_mistakes.check_prefix(given.prefix, stored)
+    texts = {item.key.removeprefix(folder): item.value for item in stored.items.values() if not item.encoding}
+    wanted = kv_file.to_keys(given.layers, folder, plan.schemas.resulting.stored, texts)
     if prune and not wanted.texts:
         raise errors.RefusedError(
             f"the file contains no keys, so --prune would empty {kv_changes.format_key(folder.encode())}",
             hint="to delete all keys of the folder, use `tiercast kv del PREFIX --prefix`",
         )
     plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
+    plan.notes += [f"note: {wording.escape_line_breaks(one)}" for one in given.layers.notes]
+    if given.has_env_file and not wanted.texts.keys() <= texts.keys():
+        plan.notes.append(_advise_on_env_file(folder))
     if given.sites is not None:
-        _add_sections(plan, given.sites, wanted.texts, usage)
+        _add_sections(console, plan, given.sites, wanted.texts, usage)
     desired = {(folder + name).encode(): text.encode() for name, text in wanted.texts.items()}
     _check_names(folder, desired, usage)
     changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
@@ -177,6 +190,9 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         plan.changes += [kv_changes.KeyChange(key, others[key], None) for key in unlisted]
     else:
         plan.notes += kv_changes.describe_keys(unlisted, "the file lacks {}, which only --prune would delete")
+        kv_mistakes.check_leftovers(
+            plan, [others[key] for key in unlisted if not plan.schemas.find_owner(others[key].key)]
+        )
     has_schema = any(one.startswith(folder[: len(one)]) for one in usage.schema_prefixes)
     if prune or has_schema or plan.schemas.change:
         kv_changes.check_and_guard(console, plan, usage, stored)
@@ -184,12 +200,22 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         plan.notes += kv_checks.check_roles(
             console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
         )
-    if any(one.losses is not None for one in plan.effects):  # the coordinator has found these too
-        plan.notes = [note for note in plan.notes if settings_keys.DROPPED not in note]
+    kv_mistakes.check_effects(console, plan)
     return plan
 
 
-def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage) -> None:
+def _advise_on_env_file(folder: str) -> str:
+    name = kv_changes.format_key(folder.encode())
+    return (
+        "note: a .env file often has passwords, but keys are not secret; store each password with `tiercast secret put "
+        f"{shlex.quote(name + 'NAME')}` and remove its line; `tiercast kv exec {shlex.quote(name)} --secrets "
+        f"{shlex.quote(name)} --env-prefix '' -- COMMAND` then passes both kinds under their own names"
+    )
+
+
+def _add_sections(
+    console: session.Session, plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage
+) -> None:
     folder, schemas = plan.prefix, plan.schemas.resulting
     if schemas.own_text(folder) is None and not plan.schemas.has_sections(folder):
         owner = schemas.find_owner(folder)
@@ -197,7 +223,11 @@ def _add_sections(plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[s
             f"--sites requires an owned folder, but {kv_changes.format_key(folder.encode())} has no schema of its own",
             hint=f"apply the whole folder {kv_changes.format_key(owner.prefix.encode())}" if owner else "add --schema",
         )
-    found = kv_sites_file.to_sections(sites, folder, schemas.stored, texts)
+    stored = {}
+    if plan.schemas.has_sections(folder):
+        answer = console.client().call(key_requests.get("sites", {"key": folder})).as_(site_values.FolderSites)
+        stored = {one.selector: one.values for one in answer.sections}
+    found = kv_sites_file.to_sections(sites, folder, schemas.stored, texts, stored)
     plan.notes += [f"warning: {one}" for one in found.warnings]
     sections = tuple(
         site_values.NewSection(selector=one.selector, values=one.texts, removed=one.removed, optional=one.is_optional)

@@ -529,7 +529,7 @@ def _colourise(line: str) -> str:
 
 
 def _plan_to_json(plan: Plan) -> dict[str, Any]:
-    result: dict[str, Any] = {"changes": [_to_json(change) for change in sorted(plan.changes)], "revision": None}
+    result: dict[str, Any] = {"changes": [_to_json(change, plan) for change in sorted(plan.changes)], "revision": None}
     if (change := plan.schemas.change) is not None:
         old, new = (text and msgspec.json.decode(text) for text in (plan.old_schema, change.text))
         action = _schema_action(plan.old_schema, change.text)
@@ -539,8 +539,10 @@ def _plan_to_json(plan: Plan) -> dict[str, Any]:
     return result
 
 
-def _to_json(change: KeyChange) -> dict[str, str | None]:
+def _to_json(change: KeyChange, plan: Plan) -> dict[str, str | None]:
     parts = {"key": change.key, "old": change.old_value, "new": change.new}
+    if plan.schemas.hides(change.key):
+        parts |= {name: kv_schemas.HIDDEN.encode() for name in ("old", "new") if parts[name] is not None}
     try:
         fields = {name: None if data is None else data.decode() for name, data in parts.items()}
     except UnicodeDecodeError:

@@ -64,7 +64,7 @@ def check_folder(
         if inside or is_emptied or folder in {start, changed, by_site}:
             change: dict[str, object] = {"schema": schemas.change} if folder == changed else {}
             change |= {"sections": sections.change} if sections and folder == by_site else {}
-            checked = _request(console, folder, dict(sorted(inside.items())), partial=False, **change)
+            checked = request(console, folder, dict(sorted(inside.items())), partial=False, **change)
             problems += checked.problems
             warnings += (f"warning: {one}" for one in checked.warnings or ())
             effects += [checked.sites] if checked.sites else []
@@ -83,7 +83,7 @@ def check_roles(
         return []
     kept = {key: data for key, data in values.items() if data is not None}
     try:
-        return [f"warning: {one}" for one in _request(console, prefix.encode(), kept, partial=False).warnings or ()]
+        return [f"warning: {one}" for one in request(console, prefix.encode(), kept, partial=False).warnings or ()]
     except errors.TiercastError as error:
         if api_client.code_of(error) != errors.TooLargeError.code:
             raise
@@ -151,14 +151,14 @@ def check_each(console: session.Session, usage: kv.Usage, values: Mapping[bytes,
         inside = (key for key in values if key.startswith(prefix))
         for keys in kv_requests.batches(inside, values, usage.txn_conditions):
             folder = kv_requests.common_prefix(keys).rpartition(b"/")[0] + b"/"  # the token may have no wider scope
-            problems += _request(console, folder, {key: values[key] for key in keys}, partial=True).problems
+            problems += request(console, folder, {key: values[key] for key in keys}, partial=True).problems
     _raise_for(problems)
 
 
-def _request(console: session.Session, folder: bytes, values: Mapping[bytes, bytes], **fields: object) -> kv.Checked:
+def request(console: session.Session, folder: bytes, values: Mapping[bytes, bytes], **fields: object) -> kv.Checked:
     texts = {key[len(folder) :].decode(errors="replace"): data.decode(errors="replace") for key, data in values.items()}
-    request = {"prefix": folder.decode(errors="replace"), "values": texts, **fields}
-    return kv_requests.post(console, "check", request).as_(kv.Checked)
+    body = {"prefix": folder.decode(errors="replace"), "values": texts, **fields}
+    return kv_requests.post(console, "check", body).as_(kv.Checked)
 
 
 def _raise_for(problems: Sequence[kv.SchemaProblem], advice: str = "") -> None:

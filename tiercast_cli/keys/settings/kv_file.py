@@ -6,22 +6,25 @@ only one spelling of null.
 
 import itertools
 import re
+import types
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from tiercast import errors
 from tiercast.api import findings, kv
 from tiercast.common import key_tree, wording
 from tiercast_cli.console.output import findings as findings_output
-from tiercast_cli.keys.settings import settings_formats, settings_keys
+from tiercast_cli.keys.settings import settings_formats, settings_keys, settings_size, spring_profiles
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.formats import document_stream, positions
 
 _WORD: Final = re.compile(r"\w[\w./@+-]*")
 _NAME: Final = re.compile(rf"{_WORD.pattern}|\$optional|(site|label):[\w./@+=-]+")
 _INDENT: Final = "  "
-_NOTHING_RESET: Final = "!reset removes nothing at {}, because no earlier file has that name"
+SELECTOR: Final = re.compile(r"site:[^\s,]+|label:[^\s,=]+=[^,\n]*")
+_NOTHING: Final[Mapping[str, Any]] = types.MappingProxyType({})
 
 
 class Layers(NamedTuple):
@@ -29,9 +32,13 @@ class Layers(NamedTuple):
 
     root: settings_keys.Node
     files: Mapping[str, str]
+    """The texts that an error may quote."""
     blank: Sequence[str]
     """The names of the files that have only comments."""
     warnings: Sequence[str] = ()
+    mistakes: Mapping[str, findings.Finding] = _NOTHING
+    """See `Conversion.mistakes`."""
+    notes: Sequence[str] = ()
 
 
 class Keys(NamedTuple):
@@ -46,32 +53,51 @@ class Tagged(NamedTuple):
     value: Any
 
 
-def read(files: Sequence[tuple[str, str]]) -> Layers:
-    """Merge files, each given as its name and its text. Raises `InvalidError` with the position of each mistake."""
-    root, warnings = None, []
+def read(files: Sequence[tuple[str, str]], profiles: Sequence[str] = ()) -> Layers:
+    """Merge files, each given as its name and its text, for some profiles of Spring. Raises `UsageError`,
+    `TooLargeError`, or `InvalidError` with the position of each mistake.
+    """
+    contents, scalars = list[settings_formats.File](), dict[str, settings_keys.Node]()
     for name, text in files:
-        layer = settings_formats.read(name, text)
-        warnings += layer.warnings
-        for form, found in itertools.groupby(sorted(_find_surprises(root, layer.root)), key=lambda one: one[0]):
-            warnings.append(form.format(wording.listing((str(position) for _, position in found), 20)))
-        root = override(root, layer.root).without_tags()
-    assert root is not None
+        contents.append(content := settings_formats.read(name, text, scalars))
+        scalars |= {own: one for own, one in content.documents[0].value.items() if isinstance(one.value, str)}
+    selection = spring_profiles.select([one.documents for one in contents], profiles)
+    warnings, mistakes = [text for one in contents for text in one.warnings], dict[str, findings.Finding]()
+    root = settings_keys.Node({}, "", positions.PositionNode(1, 1))
+    for layer in selection.documents:
+        resets = list[positions.Position]()
+        _find_surprises(root, layer, "", resets, mistakes)
+        if listed := wording.listing(map(str, sorted(resets)), 20):
+            warnings.append(f"!reset removes nothing at {listed}, because no earlier file has that name")
+        root = override(root, layer).without_tags()
+    for name, node in root.value.items():
+        if SELECTOR.fullmatch(name) and isinstance(node.value, dict):
+            message = f"{name[:80]!r} begins a section, but this file is a layer of the base"
+            mistakes[name] = node.to_error(message, "pass a file of sections with --sites")
     blank = [name for name, text in files if document_stream.is_blank(text)]
-    return Layers(root, dict(files), blank, warnings)
+    quotable = {name: text for name, text in files if settings_formats.format_of_name(name) != settings_formats.ENV}
+    return Layers(root, quotable, blank, warnings, mistakes, selection.notes)
 
 
 def _find_surprises(
-    earlier: settings_keys.Node | None, later: settings_keys.Node
-) -> Iterator[tuple[str, positions.Position]]:
-    """Yield a warning and a position for each entry of a layer that probably does not do what its author expects."""
+    earlier: settings_keys.Node | None,
+    later: settings_keys.Node,
+    name: str,
+    resets: list[positions.Position],
+    mistakes: dict[str, findings.Finding],
+) -> None:
+    """Collect each `!reset` of a layer that removes nothing, and each blank value that would remove a mapping."""
     below = earlier.value if earlier and isinstance(earlier.value, dict) else {}
     if later.mark.tag == positions.RESET and earlier is None:
-        yield _NOTHING_RESET, later.position
+        resets.append(later.position)
     elif below and later.is_empty:
-        yield settings_keys.EMPTIED, later.position
+        mistakes[name] = later.to_error(
+            "this empty value replaces a whole mapping of an earlier layer",
+            "write {} to keep the mapping, !reset to remove it, or null to make it null",
+        )
     elif isinstance(later.value, dict) and not later.mark.tag:
-        for name, node in later.value.items():
-            yield from _find_surprises(below.get(name), node)
+        for own, node in later.value.items():
+            _find_surprises(below.get(own), node, f"{name}/{own}" if name else own, resets, mistakes)
 
 
 def without_quotations(found: findings.Finding) -> findings.Finding:
@@ -95,9 +121,12 @@ def override(earlier: settings_keys.Node | None, later: settings_keys.Node) -> s
     return later._replace(value=earlier.value | changed).with_tag(earlier.mark.tag)
 
 
-def to_keys(layers: Layers, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> Keys:
+def to_keys(
+    layers: Layers, folder: str = "", schemas: Iterable[kv.FolderSchema] = (), stored: Mapping[str, str] = _NOTHING
+) -> Keys:
     """Return the keys for a folder, given the schemas at, above and below it. The folder's name is absolute and ends in
-    a slash. Raises `InvalidError` with the position of each value that cannot be stored.
+    a slash. Raises `InvalidError` with the position of each value that cannot be stored, and of each mistake that the
+    folder's keys, `stored`, do not have yet.
     """
     schemas = list(schemas)
     kept, warnings = dict(layers.root.value), list(layers.warnings)
@@ -112,7 +141,7 @@ def to_keys(layers: Layers, folder: str = "", schemas: Iterable[kv.FolderSchema]
                 node = kept.pop(name)
                 if name != "$schema" and index[""].shape.allows(name):
                     warnings.append(f"{node.position}: skipped this entry with `x-`, whose value breaks the schema")
-    keys = _convert(layers._replace(root=layers.root._replace(value=kept)), index)
+    keys = _convert(layers._replace(root=layers.root._replace(value=kept)), index, stored)
     return Keys(keys.texts, [*map(wording.escape_line_breaks, warnings), *keys.warnings])
 
 
@@ -127,7 +156,7 @@ def _is_rejected(
     conversion = settings_keys.Conversion(schemas)
     conversion.add_folder(node._replace(value={name: node}), conversion.root)
     values = {(folder + key).encode(): text.encode() for key, text in conversion.texts.items()}
-    if conversion.errors or any(itertools.starmap(checker.problem, values.items())):
+    if conversion.errors or conversion.mistakes or any(itertools.starmap(checker.problem, values.items())):
         return True
     return name not in conversion.texts and any(checker.problems_across_keys(f"{folder}{name}/".encode(), values))
 
@@ -149,19 +178,21 @@ def index_schemas(folder: str, schemas: Iterable[kv.FolderSchema]) -> dict[str, 
     return found
 
 
-def raise_for(errors: Sequence[findings.Finding], layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> None:
+def raise_for(found: Sequence[findings.Finding], layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> None:
     """Raise `InvalidError` if there are errors. The files are quoted only if they cannot contain a password."""
-    if errors:
+    if found:
         may_show_secret = any(schema.shape.holds_secret for schema in schemas.values())
-        raise findings_output.InvalidError(errors, {} if may_show_secret else layers.files)
+        raise findings_output.InvalidError(found, {} if may_show_secret else layers.files)
 
 
-def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema]) -> Keys:
+def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema], stored: Mapping[str, str]) -> Keys:
     conversion = settings_keys.Conversion(schemas)
     conversion.add_folder(layers.root, conversion.root)
     conversion.check_dotted_names()
+    conversion.mistakes |= layers.mistakes
+    known = conversion.settle_mistakes(stored)
     raise_for(conversion.errors, layers, schemas)
-    return Keys(conversion.texts, conversion.warnings)
+    return Keys(conversion.texts, [*known, *conversion.warnings])
 
 
 def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> str:
@@ -170,7 +201,9 @@ def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: I
     conversion = settings_keys.Conversion(owned)
     text = format_document(spell(key_tree.nest(keys), conversion.root, conversion, form), form)
     try:
-        found = _convert(read([("", text)]), owned).texts
+        found = _convert(read([("", text)]), owned, keys).texts
+    except errors.TooLargeError:
+        raise key_tree.ShapeError(f"no file can hold these keys (limit {settings_size.VALUES} values)") from None
     except findings_output.InvalidError as error:
         raise key_tree.ShapeError(f"no file can hold these keys: {error.findings[0].message}") from None
     check_unchanged(keys, found)
@@ -208,11 +241,13 @@ def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
     conversion = settings_keys.Conversion({})
     try:
         root = settings_formats.read("", file).root
-    except findings_output.InvalidError:
+    except (findings_output.InvalidError, errors.TooLargeError):
         return False
     if root.value.keys() == {"key"}:
         conversion.add(root.value["key"], place._replace(base=None))
-    return conversion.texts == {place.name: text} and not (conversion.errors or conversion.removed)
+    return conversion.texts == {place.name: text} and not (
+        conversion.errors or conversion.mistakes or conversion.removed
+    )
 
 
 def _is_null(text: str, place: settings_keys.Place) -> bool:

@@ -3,7 +3,6 @@
 Invariant: a section's values are converted like those of a layer over the base, but a section replaces whole keys.
 """
 
-import re
 import types
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -14,7 +13,6 @@ from tiercast_cli.console.output import findings as findings_output
 from tiercast_cli.keys.settings import kv_file, sections_size, settings_formats, settings_keys
 from tiercast_core.formats import document_stream, positions
 
-_SELECTOR: Final = re.compile(r"site:[^\s,]+|label:[^\s,=]+=[^,\n]*")
 _OPTIONAL: Final = "$optional"
 
 
@@ -57,24 +55,17 @@ def read(files: Sequence[tuple[str, str]]) -> kv_file.Layers:
     return kv_file.Layers(settings_keys.Node(sections, "", positions.PositionNode(1, 1)), dict(files), blank, warnings)
 
 
-def find_misplaced(layers: kv_file.Layers) -> str:
-    """Return a warning if the files of the base have something that looks like a section, or else an empty text."""
-    for name, node in layers.root.value.items():
-        if _SELECTOR.fullmatch(name) and isinstance(node.value, dict):
-            return f"warning: {node.position}: {name[:80]!r} is taken as a key; pass a file of sections with --sites"
-    return ""
-
-
 def _find_fault(selector: str, node: settings_keys.Node) -> findings.Finding | None:
-    if not _SELECTOR.fullmatch(selector):
+    if not kv_file.SELECTOR.fullmatch(selector):
         hint = "begin each section with a line such as `site:NAME:` or `label:KEY=VALUE:`, with no space inside"
-        return _error(node, f"invalid selector {selector[:80]!r}", hint)
+        return node.to_error(f"invalid selector {selector[:80]!r}", hint)
     if node.mark.tag:
-        return _error(node, f"a whole section cannot have the tag {node.mark.tag}", "put the tag on its settings")
+        return node.to_error(f"a whole section cannot have the tag {node.mark.tag}", "put the tag on its settings")
     if not isinstance(node.value, dict):
-        return _error(node, "a section must be a map of names and values", "write each key as `name: value`")
-    if (optional := node.value.get(_OPTIONAL)) and (optional.mark.tag or not isinstance(optional.value, bool)):
-        return _error(optional, f"{_OPTIONAL} must be true or false", "")
+        return node.to_error("a section must be a map of names and values", "write each key as `name: value`")
+    optional: settings_keys.Node | None = node.value.get(_OPTIONAL)
+    if optional and (optional.mark.tag or not isinstance(optional.value, bool)):
+        return optional.to_error(f"{_OPTIONAL} must be true or false", "")
     return None
 
 
@@ -87,7 +78,7 @@ def _find_order_conflict(selector: str, sections: Mapping[str, settings_keys.Nod
         may_share_site = other.startswith("label:") and other.partition("=")[0] != label
         if may_share_site and _overlap(sections[selector], sections[other]):
             message = f"{selector} appears again in a later file, and {other} in between has some of the same settings"
-            return _error(sections[selector], message, f"join the two sections, before or after {other}")
+            return sections[selector].to_error(message, f"join the two sections, before or after {other}")
     return None
 
 
@@ -98,16 +89,16 @@ def _overlap(one: settings_keys.Node, other: settings_keys.Node) -> bool:
     return any(_overlap(one.value[name], other.value[name]) for name in shared)
 
 
-def _error(node: settings_keys.Node, message: str, hint: str) -> findings.Finding:
-    place = node.position
-    return findings.Finding("S00", "error", (), message, hint, place.file, place.line, place.column)
-
-
 def to_sections(
-    layers: kv_file.Layers, folder: str, schemas: Iterable[kv.FolderSchema], base: Mapping[str, str]
+    layers: kv_file.Layers,
+    folder: str,
+    schemas: Iterable[kv.FolderSchema],
+    base: Mapping[str, str],
+    stored: Mapping[str, Mapping[str, str]] = types.MappingProxyType({}),
 ) -> Sections:
     """Convert the result of `read` as `kv_file.to_keys` does. The folder's keys, `base`, select the alternative of a
-    union. Raises `InvalidError` with the position of each value that cannot be stored.
+    union, and `stored` has the values of each stored section. Raises `InvalidError` with
+    the position of each value that cannot be stored.
     """
     index, nested = kv_file.index_schemas(folder, schemas), key_tree.nest(key_tree.drop_placeholders(base))
     result, errors = Sections([], list(layers.warnings)), list[findings.Finding]()
@@ -121,6 +112,7 @@ def to_sections(
         places = {name: conversion.nodes[name].position for name in (*texts, *removed)}
         result.sections.append(Section(selector, is_optional, texts, removed, node.position, places))
         result.warnings.extend(f"in the section at {node.position}, {one}" for one in conversion.warnings)
+        result.warnings.extend(conversion.settle_mistakes(stored.get(selector, {})))
         errors += conversion.errors
     kv_file.raise_for(errors[: limits.FINDINGS], layers, index)
     return result
@@ -151,10 +143,10 @@ def format_file(
         document[section.selector] = optional | entries
     text = kv_file.format_document(document, form)
     try:
-        found = to_sections(read([("", text)]), folder, schemas, base).sections
+        found = to_sections(read([("", text)]), folder, schemas, base, {one.selector: one.texts for one in sections})
     except findings_output.InvalidError as error:
         raise key_tree.ShapeError(f"no file can hold these sections: {error.findings[0].message}") from None
-    for section, again in zip(sections, found, strict=True):
+    for section, again in zip(sections, found.sections, strict=True):
         kv_file.check_unchanged(section.texts, again.texts)
     return text
 

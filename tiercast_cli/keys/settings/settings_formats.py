@@ -1,19 +1,24 @@
-"""Reads one settings file as YAML, JSON or TOML, and recognises the formats that are not supported. Does no I/O.
+"""Reads one settings file as YAML, JSON, TOML, `.env` or `.properties`. Does no I/O.
 
 Invariant: valid YAML is read as YAML under any name, unless the name's own format explains the text better.
 """
 
 import pathlib
 import re
+import types
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from tiercast.api import findings
 from tiercast_cli.console.output import findings as findings_output
-from tiercast_cli.keys.settings import settings_keys, toml_text
+from tiercast_cli.keys.settings import line_formats, settings_keys, settings_size, spring_profiles, toml_text
 from tiercast_core.document.reading import merge
 from tiercast_core.formats import document_stream, positions
 
-_SUPPORTED: Final = frozenset({".yaml", ".yml", ".json", ".jsonc", ".toml"})
+ENV: Final = ".env"
+_YAML_OR_JSON: Final = frozenset({".yaml", ".yml", ".json", ".jsonc"})
 _BY_SUFFIX: Final = {".toml": "TOML", ".properties": ".properties", ".ini": ".ini", ".cfg": ".ini"}
 _ASSIGNMENT: Final = re.compile(r"(?:export +)?[\w.-]++[ \t]*+=")
 _HEADER: Final = re.compile(r"\[\[?[^\W\d][^\[\],\n]*+\]\]?[ \t]*+(?:[#;].*)?$")
@@ -22,78 +27,127 @@ _FOREIGN_LINE: Final = re.compile(rf"^(?:{_ASSIGNMENT.pattern}|{_HEADER.pattern}
 _LOST_TEXT: Final = re.compile(r"""^[^\s#][^\s"']*+(?:[ \t]++[^\s"'#][^\s"']*+)*+[ \t]++#[^\s#]""", re.MULTILINE)
 """A line such as `color: #ff0000`, of which YAML drops a part that a `.properties` file keeps."""
 _ODD_INDENT: Final = re.compile(r"^ *+[\xa0\u2000-\u200a\u202f\u3000][^\S\n]*+(?:-|\S+:)(?!\S)", re.MULTILINE)
-CONVERT: Final = "write the settings as YAML (`name: value`), JSON or TOML; the name of a TOML file must end in .toml"
+CONVERT: Final = "end the name in .env, .properties or .toml to match the format, or write YAML (`name: value`) or JSON"
 
 
 class File(NamedTuple):
-    root: settings_keys.Node
+    documents: list[settings_keys.Node]
+    """Only a file of Spring has more than one."""
     warnings: list[str]
 
+    @property
+    def root(self) -> settings_keys.Node:
+        """The only document. Raises `InvalidError` if there are several."""
+        if len(self.documents) > 1:
+            raise findings_output.InvalidError([_second_document(self.documents[1].position)], {})
+        return self.documents[0]
 
-def read(file: str, text: str) -> File:
-    """Return the content of a file. Raises `InvalidError` with the position of each mistake."""
+
+def read(file: str, text: str, earlier: Mapping[str, settings_keys.Node] = types.MappingProxyType({})) -> File:
+    """Return the content of a file. A `.env` file can refer to the entries in `earlier`. Raises `TooLargeError`, or
+    `InvalidError` with the position of each mistake.
+    """
     if document_stream.is_blank(text):
-        return File(settings_keys.Node({}, file, positions.PositionNode(1, 1)), [])
-    named, failure = _format_of_name(file), None
-    if named == "TOML":
-        try:
-            return File(toml_text.parse(file, text), [])
-        except toml_text.InvalidError as error:
-            failure = findings.Finding("S00", "error", (), error.message, "", file, error.line, error.column)
+        return File([settings_keys.Node({}, file, positions.PositionNode(1, 1))], [])
+    named, own, failure = format_of_name(file), None, None
+    settings_size.check(file, text, named)
+    try:
+        own = _read_as_named(file, text, named, earlier)
+    except findings_output.InvalidError as error:
+        failure = error
+    if own and named != ".properties":  # any text is a .properties file
+        return own
     try:
         result = _read_yaml_or_json(file, text)
     except findings_output.InvalidError as error:
-        found = [failure] if failure else _explain_failure(file, text, named, list(error.findings))
-        raise findings_output.InvalidError(found, {file: text}) from None
+        if own:
+            return own
+        raise failure or findings_output.InvalidError(
+            _explain_failure(file, text, named, list(error.findings)), {file: text}
+        ) from None
+    line = _find_foreign_line(result.documents[0], text, named)
+    if own and (line or not _is_other_as_yaml(own, result, text)):
+        return own
+    if line and named:
+        raise failure or findings_output.InvalidError([_unsupported(file, line, named)], {file: text})
+    return result._replace(warnings=[*result.warnings, *_warn_about_yaml(file, text, named, line)])
+
+
+def _read_as_named(file: str, text: str, named: str, earlier: Mapping[str, settings_keys.Node]) -> File | None:
+    if named == "TOML":
+        try:
+            return File([toml_text.parse(file, text)], [])
+        except toml_text.InvalidError as error:
+            found = findings.Finding("S00", "error", (), error.message, "", file, error.line, error.column)
+            raise findings_output.InvalidError([found], {file: text}) from None
+    if named not in {ENV, ".properties"}:
+        return None
+    entries = line_formats.read_env(file, text, earlier) if named == ENV else line_formats.read_properties(file, text)
+    return File(entries.documents, entries.warnings)
+
+
+def _is_other_as_yaml(properties: File, as_yaml: File, text: str) -> bool:
+    """Return whether a text without `=` uses what only YAML has, such as nesting or quotes, and no escape of Java."""
+    own, other = ({name: node.text for name, node in one.documents[0].value.items()} for one in (properties, as_yaml))
+    return own.keys() != other.keys() or (own != other and "\\" not in text)
+
+
+def _warn_about_yaml(file: str, text: str, named: str, foreign_line: int) -> Iterator[str]:
     if odd := _ODD_INDENT.search(text):
-        result.warnings.append(
+        yield (
             f"{file}:{_line_at(text, odd.start())}: the line begins with a no-break space or a similar character, "
             "which YAML reads as text and not as indentation; indent with normal spaces"
         )
-    line = _find_foreign_line(result.root, text, named)
-    if line and named:
-        raise findings_output.InvalidError([failure or _unsupported(file, line, named)], {file: text})
-    if line:
-        result.warnings.append(
-            f"{file}:{line}: the file is read as YAML, so a name contains `=`; "
-            "the formats .env, .properties and .ini are not supported, and TOML needs a name that ends in .toml"
-        )
+    if foreign_line:
+        yield f"{file}:{foreign_line}: the file is read as YAML, so a name contains `=`; {CONVERT}"
     elif named:
-        result.warnings.append(f"{file} is read as YAML, not as {named}; give it a name that ends in .yaml")
-    return result
+        yield f"{file} is read as YAML, not as {named}; give it a name that ends in .yaml"
 
 
-def _format_of_name(file: str) -> str:
+def format_of_name(file: str) -> str:
     """Return the format that a name such as `app.ini` or `.env.local` announces, unless that is YAML or JSON."""
     name = pathlib.PurePath(file.lower())
-    if name.suffix not in _SUPPORTED and "env" in name.name.split("."):
-        return ".env"
-    return _BY_SUFFIX.get(name.suffix, "")
+    is_env = name.suffix not in _YAML_OR_JSON and "env" in name.name.split(".")
+    return _BY_SUFFIX.get(name.suffix, ENV if is_env else "")
+
+
+def has_known_suffix(file: str) -> bool:
+    return pathlib.PurePath(file.lower()).suffix in {*_YAML_OR_JSON, *_BY_SUFFIX, ENV}
 
 
 def _read_yaml_or_json(file: str, text: str) -> File:
     collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
-    source, *others = document_stream.split_documents(file, text, collector, lost)
-    source.is_settings = True
-    if others:
-        others[0].report_error((1, 1), "a second document starts here", "give each layer a file of its own")
-    part = merge.read(source, needs_marks=True)
-    reported = [part.format_finding] if part and part.format_finding else []
-    if errors := [*collector.result(), *(one for one in reported if one.severity == "error")]:
-        raise findings_output.InvalidError(errors, {file: text})
-    assert part is not None
-    return File(_to_node(file, part.value, part.marks()), list(map(describe_warning, reported)))
+    documents, reported, starts = list[settings_keys.Node](), list[findings.Finding](), list[positions.Position]()
+    for source in document_stream.split_documents(file, text, collector, lost):
+        source.is_settings = True
+        starts.append(positions.Position(file, source.lines_before + 1))
+        if part := merge.read(source, needs_marks=True):
+            reported += [part.format_finding] if part.format_finding else []
+            documents.append(_to_node(file, part.value, part.marks(), source.lines_before))
+    errors = [*collector.result(), *(one for one in reported if one.severity == "error")]
+    is_spring = pathlib.PurePath(file).name.startswith("application") or any(map(spring_profiles.is_spring, documents))
+    if errors or (len(starts) > 1 and not is_spring):
+        raise findings_output.InvalidError(errors or [_second_document(starts[1])], {file: text})
+    return File(documents, list(map(describe_warning, reported)))
+
+
+def _second_document(place: positions.Position) -> findings.Finding:
+    hint = "give each layer a file of its own; only the documents of Spring's profiles can share a file"
+    return findings.Finding("S00", "error", (), "a second document starts here", hint, place.file, place.line, 1)
 
 
 def describe_warning(found: findings.Finding) -> str:
     return f"{found.file}:{found.line}:{found.column}: {found.message}; {found.hint}"
 
 
-def _to_node(file: str, value: Any, mark: positions.PositionNode) -> settings_keys.Node:  # noqa: ANN401 parsed data
+def _to_node(file: str, value: Any, mark: positions.PositionNode, offset: int) -> settings_keys.Node:  # noqa: ANN401 parsed data
+    """`offset` is the number of lines before the value's document."""
     if isinstance(mark.below, dict):
-        value = {name: _to_node(file, value[name], below) for name, below in mark.below.items()}
+        value = {name: _to_node(file, value[name], below, offset) for name, below in mark.below.items()}
     elif isinstance(mark.below, list):
-        value = [_to_node(file, item, below) for item, below in zip(value, mark.below, strict=True)]
+        value = [_to_node(file, item, below, offset) for item, below in zip(value, mark.below, strict=True)]
+    if offset:
+        mark = msgspec.structs.replace(mark, line=mark.line + offset, key_line=mark.key_line and mark.key_line + offset)
     return settings_keys.Node(value, file, mark)
 
 
@@ -127,7 +181,7 @@ def _find_foreign_line(root: settings_keys.Node, text: str, named: str) -> int:
 
 
 def _unsupported(file: str, line: int, name: str) -> findings.Finding:
-    condition = "under this name" if "TOML" in name else "as settings"
+    condition = "as settings" if name == ".ini" else "under this name"
     message = f"syntax: the file has the format of {name}, which cannot be read {condition}"
     return findings.Finding("S00", "error", (), message, CONVERT, file, line, 1)
 

@@ -50,19 +50,12 @@ _UNCLEAR: Final = (
 _EXPONENT: Final = "these values are numbers, although some YAML readers take them for text: {}; use the form 1.0e+3"
 _NAMES: Final = "these names reach a program as text, although they have another type in the file: {}; quote them"
 _NULL: Final = "these values are null or blank in the file, but reach a program as text: {}; !reset removes a value"
-_AS_TEXT: Final = (
-    "these values are a list or a mapping in the file, but reach a program as JSON text, because the schema expects a "
-    "text: {}; write a text, or change the field's type"
-)
 _DEFAULT: Final = "these settings lose their value from the default of a mapping, which the file replaces: {}"
-EMPTIED: Final = "an empty value replaces a whole mapping at {}; write {{}} to keep the mapping, or !reset to remove it"
 _DOTTED: Final = "these keys are separate, because a dot does not make a folder: {}; write a nested mapping instead"
 _OTHER_ALTERNATIVE: Final = (
     "a program ignores these settings, because they belong to another alternative of their union: {}; "
     "remove them, or replace the whole mapping of an earlier file with !override"
 )
-DROPPED: Final = "these mappings lose names that the base has, because each is one key"
-_DROPPED: Final = DROPPED + ", which a section replaces as a whole: {}; repeat the other names, or write !override"
 
 
 class Node(NamedTuple):
@@ -71,6 +64,8 @@ class Node(NamedTuple):
     value: Any
     file: str
     mark: positions.PositionNode
+    includes: frozenset[str] = frozenset()
+    """The entries of a `.env` file whose values have become part of this one."""
 
     @property
     def text(self) -> str:
@@ -84,6 +79,10 @@ class Node(NamedTuple):
     @property
     def position(self) -> positions.Position:
         return positions.at_key(self.file, self.mark)
+
+    def to_error(self, message: str, hint: str) -> findings.Finding:
+        place = self.position
+        return findings.Finding("S00", "error", (), message, hint, place.file, place.line, place.column)
 
     def with_tag(self, tag: str) -> "Node":
         return self._replace(mark=msgspec.structs.replace(self.mark, tag=tag))
@@ -158,6 +157,8 @@ class Conversion:
         self.nodes: dict[str, Node] = {}
         """The source of each key and each removed name."""
         self.errors: list[findings.Finding] = []
+        self.mistakes: dict[str, findings.Finding] = {}
+        """The errors that are only warnings if they are already stored, by the name that they affect."""
         self.root = Place("", schemas.get("", NO_SCHEMA))
         self._schemas, self._name_bytes = schemas, 0
         self._secret_names: set[str] = set()
@@ -183,10 +184,13 @@ class Conversion:
             if self._name_bytes > limits.DOCUMENT_BYTES:
                 self._reject(node, f"the names of the keys are too long (limit {limits.DOCUMENT_BYTES} bytes in all)")
                 return
-            if name and "/" not in name:
+            if not child.is_secret and any(place.schema.shape.child(one).is_secret for one in below.includes):
+                hint = "make this field `writeOnly` too, or let the program put the value together"
+                self._reject(below, f"{child.shown} would contain the value of a `writeOnly` field", hint)
+            elif _is_key_name(name):
                 self.add(below, child)
             else:
-                hint = "a name must be a non-empty text without a slash; write a folder as a nested mapping"
+                hint = "a key's own name cannot be empty or have a slash; put the entry into a nested mapping"
                 where = f" in {place.shown + '/'!r}" if place.shown else ""
                 self._reject(below, f"invalid name{'' if place.is_secret else f' {name!r}'}{where}", hint, at_key=True)
 
@@ -209,8 +213,6 @@ class Conversion:
         self.nodes[place.name] = node
         if place.is_secret:
             self._secret_names.add(place.name)
-        if node.is_empty and isinstance(place.base, dict):
-            self._warn(EMPTIED, place)
         if node.mark.tag:
             self.removed.append(place.name)
             if node.mark.tag == positions.RESET:
@@ -239,11 +241,26 @@ class Conversion:
             if len(names) > 1 and any(name in self.texts and name not in self._secret_names for name in names):
                 self._warned.setdefault(_DOTTED, {})[" and ".join(names)] = None
 
+    def settle_mistakes(self, stored: Mapping[str, str]) -> list[str]:
+        """Add the mistakes to the errors if they would change the keys in `stored`. Return the others as warnings."""
+        changed = {name for name, text in self.texts.items() if stored.get(name) != text}
+        affected = (
+            changed | key_tree.folders(changed) | (key_tree.folders(stored.keys() - self.texts) - self.texts.keys())
+        )
+        warnings = []
+        for name, one in self.mistakes.items():
+            if name in affected or not changed.isdisjoint(key_tree.folders([name])):
+                self.errors.append(one)
+            else:
+                warnings.append(wording.escape_line_breaks(f"{one.file}:{one.line}: {one.message}; {one.hint}"))
+        del self.errors[limits.FINDINGS :]
+        return warnings[: limits.FINDINGS]
+
     def _is_one_value(self, node: Node, place: Place) -> bool:
         shape, is_owned = place.schema
-        if not is_owned or self._schemas.get(place.name) is place.schema or "object" not in shape.types:
+        if is_owned and self._schemas.get(place.name) is place.schema:
             return False
-        return shape.is_free_form or any(not name or "/" in name for name in (*node.value, *_base_mapping(place)))
+        return (is_owned and shape.is_free_form) or not all(map(_is_key_name, (*node.value, *_base_mapping(place))))
 
     def _check_json_type(self, node: Node, place: Place) -> None:
         """Warn if a program would get a list or a mapping as its JSON text."""
@@ -251,15 +268,17 @@ class Conversion:
         if place.schema is not NO_SCHEMA and shape.is_untyped:
             self._warn(_LOST, place)
         elif "string" in shape.types and ("array" if isinstance(node.value, list) else "object") not in shape.types:
-            self._warn(_AS_TEXT, place)
+            kind = "list" if isinstance(node.value, list) else "mapping"
+            self.mistakes[place.name] = node.to_error(
+                f"{place.shown} is a {kind}, but the schema expects a text",
+                "put the value in quotes if the program should get it as a text, or change the field's type",
+            )
 
     def _check_whole_value(self, node: Node, place: Place) -> None:
         """Check a section's mapping that is one key, and therefore cannot be merged with the base."""
         for reset in node.find_resets():
             hint = "give the mapping the tag !override, and write all names that it should have"
             self._reject(reset, f"{place.shown} is one key, so a section cannot remove a part of it", hint)
-        if _lacks_names(node, _base_mapping(place)):
-            self._warn(_DROPPED, place)
 
     def _to_json_value(self, node: Node, place: Place) -> object:
         """Return a part of a JSON value in an owned folder."""
@@ -385,10 +404,9 @@ def _base_mapping(place: Place) -> Mapping[str, object]:
     return value if isinstance(value, dict) else {}
 
 
-def _lacks_names(node: Node, earlier: object) -> bool:
-    if node.mark.tag or not (isinstance(node.value, dict) and isinstance(earlier, dict)):
-        return False
-    return any(name not in node.value or _lacks_names(node.value[name], one) for name, one in earlier.items())
+def _is_key_name(name: str) -> bool:
+    """Return whether a name can be a part of a key. A mapping with any other name is stored as one JSON value."""
+    return bool(name) and "/" not in name
 
 
 def _as_written(node: Node) -> object:

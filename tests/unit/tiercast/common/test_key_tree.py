@@ -129,10 +129,11 @@ def test_keys_without_a_document_are_rejected(names):
 
 
 @pytest.mark.parametrize("name", ["", "a/b"])
-def test_a_name_that_is_no_part_of_a_key_is_rejected(name):
+def test_a_mapping_with_a_name_that_is_no_part_of_a_key_is_one_key(name):
+    assert kv_file.parse("file", f"db: {{{name!r}: x}}") == {"db": f'{{"{name}":"x"}}'}
     with pytest.raises(findings.InvalidError) as raised:
-        kv_file.parse("file", f"db: {{{name!r}: x}}")
-    assert "db/" in raised.value.findings[0].message
+        kv_file.parse("file", f"{name!r}: x")
+    assert "invalid name" in raised.value.findings[0].message
 
 
 @pytest.mark.parametrize("reference", ["other.json", "#/$defs/Missing", "#anchor"])

@@ -50,7 +50,7 @@ def test_a_scalar_keeps_its_spelling_and_a_list_is_json(text, keys):
     [
         ("a: 1\na: 2\n", 2),
         ('{"a": 1,\n"a": 2}', 2),
-        ("a: 1\nb:\n  c/d: 2\n", 3),
+        ("a: 1\n'': 2\n", 2),
         ("a: 1\n---\nb: 2\n", 2),
         ("a: 1\nb: *x\n", 2),
         ("a: !!binary eA==\n", 1),

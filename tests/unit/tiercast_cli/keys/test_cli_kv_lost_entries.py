@@ -1,4 +1,4 @@
-"""A section that drops entries of a mapping without `!override` draws a warning."""
+"""A section that drops entries of a mapping without `!override` is rejected, unless it is already stored."""
 
 import json
 
@@ -19,6 +19,7 @@ LOSING = [
     ("limits: {a: 1}", "site:b1: {limits: {/pay: 5}}", "limits loses a"),
     ("limits: {a: 1, b: 2}", "site:b1: {limits: {/pay: 5, a: 1}}", "limits loses b"),
     ("limits: {a: 1}", "site:b1: {limits: null}", "limits loses a"),
+    ("limits: {a: 1}", "site:b1:\n  limits:\n#   a: 2", "limits loses a"),
     ("options: {a: 1, b: {c: 2}}", "site:b1: {options: {b: {d: 1}}}", "options loses a, b/c"),
     ("banner: x", GERMANY + "{options: {a: 1, b: 2}}\nsite:b1: {options: {b: 3}}", "options loses a"),
     ("banner: x", GERMANY + "{limits: {/pay: 5}}\nsite:b1: {limits: {a: 1}}", "limits loses /pay"),
@@ -44,13 +45,20 @@ async def world(tmp_path, monkeypatch):
         yield made
 
 
-async def test_the_warning_and_the_difference_name_the_lost_entries(world):
+async def test_the_error_names_the_lost_entries(world):
     for base, sections, loss in LOSING:
-        done = await world.kv_apply(base, sections, "--dry-run", schema=SCHEMA)
+        done = await world.kv_apply(base, sections, schema=SCHEMA)
         line = f"till/{loss} at 1 site (site:b1)"
-        (warning,) = (one for one in done.stderr.splitlines() if one.startswith("warning"))
-        assert (done.exit, line in warning, "!override" in warning) == (0, True, True), sections
-        assert f"! {line}" in done.out.splitlines()
+        assert (done.exit, line in done.stderr, "!override" in done.stderr) == (3, True, True), sections
+
+
+async def test_a_stored_loss_blocks_no_other_change_but_cannot_grow(world):
+    base, sections = "options: {a: 1, b: 2}\nbanner: ", "site:b1: {options: {a: 2}}"
+    await world.kv_apply("options: {a: 1}", sections, schema=SCHEMA)
+    await world.kv_apply(base + "x", None, schema=SCHEMA)
+    done = await world.kv_apply(base + "y", sections + "\nsite:b2: {banner: z}", schema=SCHEMA)
+    assert (done.exit, "! till/options loses b at 1 site (site:b1)" in done.out.splitlines()) == (0, True)
+    assert (await world.kv_apply(base + "y", "site:b1: {options: {b: 2}}", schema=SCHEMA)).exit == 3
 
 
 async def test_a_section_that_keeps_or_overrides_the_entries_draws_no_warning(world):

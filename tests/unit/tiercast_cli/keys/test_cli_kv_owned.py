@@ -176,7 +176,7 @@ async def test_an_export_of_an_owned_folder_applies_without_changes(world, form)
     assert (await world.kv_apply(exported.out, "--prune")).out == "no changes\n"
 
 
-async def test_tables_and_differences_hide_a_password_that_reads_and_json_show(world):
+async def test_tables_and_differences_hide_a_password_that_reads_show(world):
     keys = model.Keys(history=("flags/",), schemas={"flags/": SECRET})
     assert (await world.apply(world.served, msgspec.structs.replace(history_world.document(), keys=keys)))[0] == ""
     first = await world.put("flags/password", "walrus-1")
@@ -191,7 +191,8 @@ async def test_tables_and_differences_hide_a_password_that_reads_and_json_show(w
         text, data = [
             await world.tiercast("kv", *command.split(), *more, stdin=b"name: a") for more in ((), ("-ojson",))
         ]
-        assert ("(hidden)" in text.out, "walrus" in text.out + text.stderr, "walrus" in data.out) == (True, False, True)
+        assert ("(hidden)" in text.out, "walrus" in text.out + text.stderr) == (True, False)
+        assert ("walrus" in data.out) == ("--dry-run" not in command)
     assert (await world.tiercast("kv", "get", "flags/password")).out == "walrus-2\n"
 
 

@@ -1,4 +1,4 @@
-"""`kv apply` warns of keys that a role with `settings` cannot take."""
+"""`kv apply` rejects keys that a role with `settings` cannot take, and warns of those that arrive in another form."""
 
 import msgspec
 import pytest
@@ -35,8 +35,8 @@ async def world(tmp_path, monkeypatch):
 
 
 def role_warnings(done):
-    assert done.exit == 0, done
-    return [line for line in done.stderr.splitlines() if line.startswith("warning: for the role")]
+    assert done.exit == (3 if "no change of" in done.stderr else 0), done
+    return [line for line in done.stderr.splitlines() if line.startswith(("warning: for the role", "  for the role"))]
 
 
 async def dry_run(world, text, prefix="till/"):
@@ -76,9 +76,16 @@ async def test_each_role_is_checked_with_the_values_of_its_site(world):
     schema = {"properties": {"zip": {"type": "string"}, "fee": {"additionalProperties": {"type": "integer"}}}}
     sections = "label:country=fr:\n  fee: {Казань: 6}\nsite:b1:\n  fee: !reset\nsite:b2:\n  zip: '12345'\n"
     done = await world.kv_apply("zip: AB1\nfee: {Москва: 5}", sections, "--dry-run", schema=schema)
-    collision, as_json = role_warnings(done)
-    assert ("role till-b2," in as_json, as_json.endswith(": zip")) == (True, True)
+    (collision,) = role_warnings(done)
     assert ("role till-b3," in collision, "would both set" in collision) == (True, True)
+
+
+async def test_a_stored_collision_blocks_no_other_change(world):
+    for key in ("till/db_port", "till/db/port"):
+        await world.tiercast("kv", "put", key, "1")
+    done = await dry_run(world, "tax: 19")
+    assert (done.exit, "would both set" in done.stderr) == (0, True)
+    assert (await dry_run(world, "db-port: 2")).exit == 3
 
 
 async def test_a_folder_that_is_too_large_to_check_is_still_applied(world, monkeypatch):

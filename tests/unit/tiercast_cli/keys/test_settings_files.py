@@ -395,7 +395,6 @@ def test_names_for_anchors_and_editors_stay_keys_where_the_schema_allows_them(sc
 @pytest.mark.parametrize(
     ("layer", "warning"),
     [
-        ("\nserver:\n  # port: 2\n", "an empty value replaces a whole mapping at top:2:1"),
         ("server.port: 2", "server/port and server.port"),
         ("server: {prot: !reset}", "!reset removes nothing at top:1:10"),
         ("server: {port: }", None),

@@ -93,12 +93,6 @@ def test_a_selector_in_two_files_is_one_section():
     ]
 
 
-@pytest.mark.parametrize("line", ["extra: {a: 2}", "extra: {a: 1, b: {}}", "routes: {b: 2}"])
-def test_a_section_that_drops_names_from_a_single_key_draws_a_warning(line):
-    (warning,) = convert(f"site:a:\n  {line}").warnings
-    assert f"replaces as a whole: {line.partition(':')[0]};" in warning
-
-
 @pytest.mark.parametrize(
     ("texts", "line", "cause"),
     [
