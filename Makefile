@@ -15,7 +15,7 @@ help:
 	@echo "make demo           Run two sites on this machine: apply a change, disconnect a site and let it catch up"
 	@echo "make dist           Build the release archive and the client's wheel in dist/; INTERPRETER, PYTHONS, ARCHITECTURES and VERSION change the archive"
 	@echo "make docs           Build the manual as a site with search in build/docs"
-	@echo "make test           Run the static checks and the quick tests in about three minutes; needs no root"
+	@echo "make test           Run the static checks and the quick tests; needs no root"
 	@echo "make test-slow      Run the slow tests that need neither root nor system packages"
 	@echo "make test-system    Run the system tests; as root, install the packages of packages.txt first"
 	@echo "make test-extended  Run the second tier of the tests, which .ci/run leaves out"
@@ -42,7 +42,7 @@ docs: $(INSTALLED)
 	@echo "built build/docs; to read it with search, run: python3 -m http.server --bind 127.0.0.1 --directory build/docs"
 
 test: $(INSTALLED)
-	@echo "make test takes about three minutes on two idle cores; make test-all runs the other tests too"
+	@echo "make test-all runs the other tests too"
 	@scripts/test quick
 
 test-slow test-system test-extended: $(INSTALLED)

@@ -1,7 +1,7 @@
 """Writes stories of everyday work: two teams, a pilot branch, nightly windows, fixes, pins, rotations and outages.
 
 The search tries a few unusual steps, whereas a real chain takes many ordinary ones. No step here is a rare ingredient
-in the sense of CONTRIBUTING.md, so every failure of these stories needs a fix.
+in the sense of docs/design/testing.md, so every failure of these stories needs a fix.
 """
 
 import json
