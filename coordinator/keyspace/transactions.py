@@ -27,6 +27,7 @@ from coordinator.keyspace import (
     quiet_ranges,
     quota,
     request_records,
+    required_keys,
     schema_problems,
     server_keys,
     site_quota,
@@ -64,6 +65,8 @@ class Branches(msgspec.Struct, frozen=True):
     author: history_recorder.Author = history_recorder.Author()
     ignores_quota: bool = False
     """Whether the transaction restores earlier keys, which must work when the quota is full."""
+    is_guarded: bool = False
+    """Whether the transaction's folder is held."""
 
 
 class Publisher(Protocol):
@@ -180,7 +183,7 @@ class Keyspace:
         - `DeposedError` if this coordinator is no longer the leader.
         - `NotAllowedError` if the transaction writes a server's keys, unless it is made `by_server`.
         - `NoSpaceError` if the transaction would exceed a quota.
-        - `UsageError` if a put of either branch breaks a schema.
+        - `UsageError` if either branch breaks a schema.
         - `UnknownOutcomeError` if the store did not confirm the result.
 
         Any other error of the store means that nothing was written.
@@ -277,6 +280,10 @@ class Keyspace:
             (arguments.success, arguments.failure) if self.owned.prefixes or _changes_schema(arguments) else ()
         ):
             await union_tags.check(self.store, self.owned, branch)
+        for branch in (
+            () if arguments.ignores_quota or arguments.author.is_purge else (arguments.success, arguments.failure)
+        ):
+            await required_keys.check(self.store, self.schemas, self.owned, branch, is_guarded=arguments.is_guarded)
 
     def _record_put(self, put: commands.Put, account: str) -> tuple[tuple[commands.Put, ...], history_recorder.Growth]:
         """Return the entry for a put, and its size. Raises `NoSpaceError` instead of waiting for the count of keys."""
@@ -318,7 +325,8 @@ class Keyspace:
             condition = commands.compare_absent(keys.TERM) if hold.is_broken else await self.fence.condition()
             try:
                 result = await self._commit_in_slot(
-                    msgspec.structs.replace(arguments, compare=(condition, *arguments.compare)), request
+                    msgspec.structs.replace(arguments, compare=(condition, *arguments.compare), is_guarded=True),
+                    request,
                 )
             except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
                 self.fence.note_unknown_outcome(is_guarded=True)
@@ -608,7 +616,7 @@ def _changes_schema(arguments: Branches) -> bool:
 def _passes_at_once(folder: checking.Checker | None, put: commands.Put) -> bool:
     if folder is None or folder.cost(put.key, put.value) > checking.TURN_COST:
         return False
-    return not folder.problem(put.key, put.value, put.lease)
+    return not folder.problem(put.key, put.value, put.lease) and required_keys.is_harmless(folder, put)
 
 
 def _leases(arguments: Branches) -> list[int]:

@@ -1,6 +1,6 @@
 """Rejects a put or a schema that would leave a union in an owned folder without its tag.
 
-A delete alone always passes, so that the keys of a union can be deleted one by one, in any order.
+A delete alone always passes this check, so that the optional keys of a union can be deleted in any order.
 The check reads the union's other keys, and only a guarded transaction keeps them from changing meanwhile.
 """
 

@@ -91,6 +91,7 @@ class World(people_world.World):
         with tempfile.TemporaryDirectory() as folder:
             cli = terminal.Terminal(pathlib.Path(folder))
             cli.system.call, cli.random, cli.clock.wall = call, self._request_ids, self.clock.wall
+            cli.environment |= how.pop("environment", {})
             return await anyio.to_thread.run_sync(lambda: cli.run(*words, **how))
 
     async def values(self, prefix="flags/"):

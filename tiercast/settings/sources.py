@@ -109,7 +109,8 @@ class Store:
             else cache_file.SecretCache(pathlib.Path(secret_cache).absolute(), self.prefix, self._secrets_prefix)
         )
         self.on_overrides: Callable[[int], None] | None = self._warn_of_base
-        """Is called once, with the number of sites, when a read finds that sites have their own values."""
+        """Is called once, with the number of sites, when a read finds that sites have their own values. If it
+        raises an error, the read fails, and the next one calls it again."""
         self._known = Secrets()
         self._checked: tuple[Texts, float] = {}, -math.inf
         """The keys at the last check of the secrets, and its time."""
@@ -132,8 +133,8 @@ class Store:
         found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
         self.is_development = bool(found.is_development)
         if found.overriding_sites and (notify := self.on_overrides):
-            self.on_overrides = None
             notify(found.overriding_sites)
+            self.on_overrides = None
         events = [kv.Event(type="put", item=item) for item in found.items]
         return await self._advance(
             api, _EMPTY, operations.Changes(found.revision, tuple(events), staged=found.staged or ())

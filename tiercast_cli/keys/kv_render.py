@@ -8,6 +8,7 @@ from tiercast import errors
 from tiercast.common import key_names
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.keys import kv_programs, kv_published
+from tiercast_cli.keys.settings import base_reads
 
 
 @click.command(cls=kv_programs.Command)
@@ -15,7 +16,9 @@ from tiercast_cli.keys import kv_programs, kv_published
 @click.argument("file", type=click.Path(path_type=pathlib.Path))
 @click.argument("more", metavar="[TEMPLATE FILE]...", nargs=-1, type=click.Path(path_type=pathlib.Path))
 @click.option("--watch", is_flag=True, help="Keep the file up to date until you press Ctrl-C.")
-@click.option("--strict", is_flag=True, help="Keep the old file if the template causes a warning.")
+@click.option(
+    "--strict/--no-strict", default=True, help="Keep the old file if the template causes a warning [default: strict]."
+)
 @click.option(
     "--key-prefix",
     metavar="PREFIX",
@@ -43,6 +46,7 @@ from tiercast_cli.keys import kv_programs, kv_published
     callback=options.not_empty,
     help="With --watch, report on this folder instead of those that the templates read.",
 )
+@base_reads.option
 @kv_published.local_options
 @options.system
 def render(  # noqa: PLR0913 one for each option
@@ -56,6 +60,7 @@ def render(  # noqa: PLR0913 one for each option
     acknowledge: str | None,
     watch: bool,
     strict: bool,
+    base: bool,
     socket: str | None,
 ) -> int:
     """Render keys and ready services into a file, and run COMMAND if the file has changed.
@@ -64,9 +69,9 @@ def render(  # noqa: PLR0913 one for each option
     server.name and site.name. FILE is replaced atomically, and keeps its owner and mode. If FILE is -, the result is
     printed. Several pairs of TEMPLATE and FILE are rendered from one revision, and COMMAND runs once for all of them.
 
-    If a key is missing or the template has an error, FILE is kept and the exit code is 3. If the check or COMMAND
-    fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries. It also confirms
-    or rejects the settings in the folders that it reads, so a write that breaks FILE fails.
+    If a key is missing or the template has an error or a warning, FILE is kept and the exit code is 3. If the check or
+    COMMAND fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries. It also
+    confirms or rejects the settings in the folders that it reads, so a write that breaks FILE fails.
     """
     from tiercast_cli.keys.render import renderer, sources  # noqa: PLC0415 only this command needs Jinja
 
@@ -82,7 +87,7 @@ def render(  # noqa: PLR0913 one for each option
         console.message(f"warning: the check does not contain {renderer.FILE}, so it cannot see the new content")
     prefix = _absolute_folder("--key-prefix", key_prefix or key_names.ROOT)
     folder = _absolute_folder("--acknowledge", acknowledge) if acknowledge else ""
-    source = sources.Coordinator(console) if socket is None else sources.Local(console, socket)
+    source = sources.Coordinator(console, wants_base=base) if socket is None else sources.Local(console, socket)
     job = renderer.Renderer(console, source, renderer.Options(pairs, kv_programs.program(), prefix, strict, folder))
     try:
         with kv_programs.exit_on_signals():

@@ -8,13 +8,13 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from coordinator.keys import site_changes
-from coordinator.keyspace import key_access
+from coordinator.keyspace import key_access, owned_folders
 from coordinator.keyspace.sites import effects, evaluation, losses, sections
 from coordinator.request import context
 from tiercast import errors
 from tiercast.api import site_values
 from tiercast.common import wording
-from tiercast_core.document import model, published_keys, upward_keys
+from tiercast_core.document import model, published_keys, topology, upward_keys
 from tiercast_core.support import long_work
 
 LISTED: Final = 10  # warnings of each kind for one folder, and values in one warning
@@ -37,8 +37,7 @@ async def for_document(ctx: context.RequestContext, caller: context.Caller, docu
             f"site:{site}" for site in active.sites.keys() - document.sites.keys() if f"site:{site}" in own
         ):
             messages.append(
-                f"these sections of {upward_keys.format_key(folder)} will match no site: {wording.listing(gone)}; if a "
-                "site gets a new name, first copy its section to that name, with `$optional: true`"
+                f"these sections of {upward_keys.format_key(folder)} will match no site: {wording.listing(gone)}"
             )
         if audience.is_published and audience != site_changes.audience(ctx, folder):
             try:
@@ -49,6 +48,35 @@ async def for_document(ctx: context.RequestContext, caller: context.Caller, docu
             found = _describe(outcome, shows_values=folder.startswith(readable))
             messages += await long_work.run(list, found)
     return messages
+
+
+async def check_renames(ctx: context.RequestContext, document: model.Document) -> None:
+    """Raise `RefusedError` if a site may get a new name, and would then lose its section. A site is renamed if a new
+    one gets its servers. If they leave too, only `$optional` says that the site is meant to close.
+    """
+    active = ctx.state.document
+    gone, new = active.sites.keys() - document.sites.keys(), document.sites.keys() - active.sites.keys()
+    if ctx.kv is None or not (gone and new and await owned_folders.read_prefixes(ctx.store)):
+        return
+    await ctx.kv.load_schemas()
+    places, moves = topology.site_by_server(document), collections.defaultdict[str, set[str]](set)
+    for server, site in topology.site_by_server(active).items():
+        moves[site].update(filter(None, [places.get(server)]))
+    for site in new:
+        for former in document.sites[site].former:
+            moves[former].add(site)
+    for folder, stored in sorted(ctx.kv.owned.sections.items()):
+        own = stored.by_selector
+        for site in sorted(one for one in gone if f"site:{one}" in own):
+            successors = moves[site] & new if moves[site] or own[f"site:{site}"].optional else new
+            if successors and not any(f"site:{one}" in own for one in successors):
+                shown = upward_keys.format_key(folder)
+                raise errors.RefusedError(
+                    f"site {site} would lose its section of {shown}, because {wording.listing(sorted(successors))} "
+                    "has none",
+                    hint="with `tiercast kv apply --sites`, first copy the section to the new name, with `$optional: "
+                    "true`, or remove it",
+                )
 
 
 def _describe(outcome: evaluation.Outcome, *, shows_values: bool) -> Iterator[str]:

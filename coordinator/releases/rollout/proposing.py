@@ -18,6 +18,7 @@ from coordinator.releases.revisions import (
     reverts,
     secret_pins,
     settings_warnings,
+    site_value_warnings,
     undone,
 )
 from coordinator.releases.revisions import plan as planning
@@ -64,7 +65,7 @@ async def propose(
     stopped_renames = await _stopped_renames(ctx, course, change_plan)
     change_plan, overwritten = await _add_overwrite_warnings(ctx, caller, change, document, change_plan)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
-    change_plan = await _add_key_warnings(ctx, caller, document, change_plan)
+    change_plan = await _add_key_warnings(ctx, caller, change.kind, document, change_plan)
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
     migration_plan = None
     if change_plan.refusals and merged is None and not passes and not change.prepare_only:
@@ -201,9 +202,15 @@ def _resolve_policy(
 
 
 async def _add_key_warnings(
-    ctx: context.RequestContext, caller: context.Caller, prepared: document_source.Prepared, plan: transition.Plan
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    kind: Kind,
+    prepared: document_source.Prepared,
+    plan: transition.Plan,
 ) -> transition.Plan:
     """Add the warnings that depend on the stored keys."""
+    if kind in {Kind.APPLY, Kind.PREPARE}:  # an undo is never held up
+        await site_value_warnings.check_renames(ctx, prepared.document)
     warnings = (
         *await key_schema_warnings.for_document(ctx, caller, prepared.document),
         *await settings_warnings.for_document(ctx, caller, prepared.document),

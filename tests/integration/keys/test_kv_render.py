@@ -338,6 +338,7 @@ def apply_port(world, folder, port, *options):
 def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp_path):
     assert apply_port(world, tmp_path, "8090", "--no-wait").code == 0
     template = nginx_template(tmp_path).replace('key("flags/port", 8080) | int', 'key("flags/web/port")')
+    template = template.replace('services("shop")', "[]")
     options = ("--acknowledge", "flags/web", "--check", "nginx -e stderr -t -c {file} -p .")
     with world.client.lock("flags/web/deploy"), watching(tmp_path, template, *options, "--", "cp", "out", "loaded"):
         assert apply_port(world, tmp_path, "8091", "--min-programs", "1").code == 0
@@ -394,7 +395,9 @@ def test_the_upstreams_follow_the_shops_while_the_head_office_is_off(world, tmp_
     (tmp_path / "names.j2").write_text(
         "{{ server }} {{ site.name }}{{ (services('mic1') + services('shopp')) | join }}"
     )
-    names = world.run("kv", "render", "--dir", str(world.directory("north-a")), str(tmp_path / "names.j2"), "-")
+    names = world.run(
+        "kv", "render", "--no-strict", "--dir", str(world.directory("north-a")), str(tmp_path / "names.j2"), "-"
+    )
     assert (names.out, re.findall(r"warning: .*; (.*)", names.stderr)) == ("north-a north", ["did you mean 'shop'?"])
     with socket.create_server((ADDRESSES["north-a"], 8081)):
         world.client.put("flags/port", "8081")

@@ -9,7 +9,7 @@ import pytest
 
 import tiercast
 from bench.demo import addresses
-from tests.support import both_stores, conditions, loaded_commands, manual
+from tests.support import both_stores, conditions, installation, loaded_commands, manual
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
 PAGE = (manual.DOCS / "how-to" / "settings-for-branches.md").read_text(encoding="utf-8")
@@ -65,6 +65,9 @@ def test_the_guide_leads_to_a_new_branch_whose_values_survive_a_recovery(store):
 
         ran = world.run("kv", "exec", "till/", "--", "printenv", "TILL_TILLS")
         assert (ran.out, ran.stderr.count("note: this is the base")) == ("2\n", 1), ran
+        at_branch = ("env", "TIERCAST_SITE=b001", installation.command(), "kv", "exec", "till/", "--", "true")
+        ran = world.run("kv", "exec", "till/", "--", *map(str, at_branch))
+        assert (ran.code, "--local" in ran.stderr, "--base" in ran.stderr) == (64, True, True), ran
 
         identity = world.root / "identity"
         assert not world.run("server", "enroll", "b004-a", "-o", str(identity)).code

@@ -34,6 +34,9 @@ class Reader(Protocol):
     def has_keys(self, selection: snapshot.Selection) -> bool:
         """Return whether the caller can read any of the keys. They do not become a part of the snapshot."""
 
+    def is_empty(self, selection: snapshot.Selection) -> bool:
+        """Return whether the caller may read the keys, and there are none."""
+
     def read_services(self, site: str) -> services.ServiceList: ...
 
     def look_up_service(self, name: str) -> service_messages.NameLookup: ...
@@ -140,9 +143,15 @@ class Functions:
             )
         elif not values and (folder := self._find_etcd_folder(selection)):
             template_warnings.record(f"finds nothing at {selection.name}, but {folder} has keys", _ETCD_HINT)
+        elif not values and selection.name.startswith(self._key_prefix) and self._is_key_prefix_empty():
+            template_warnings.record(f"reads from {self._key_prefix}, which has no keys", "check --key-prefix")
         elif not values and selection.prefix:
             self.empty_prefixes[selection.name] = None
         return values
+
+    def _is_key_prefix_empty(self) -> bool:
+        whole = snapshot.Selection(self._key_prefix, prefix=True)
+        return self._key_prefix != snapshot.USER_KEYS and self._cached(("empty",), lambda: self._reader.is_empty(whole))
 
     def _find_etcd_folder(self, selection: snapshot.Selection) -> str:
         """Return the selection's top-level folder with etcd's leading slash, if only that spelling has keys."""

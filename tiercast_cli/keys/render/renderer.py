@@ -53,7 +53,7 @@ class Options(msgspec.Struct, frozen=True):
     pairs: Sequence[Pair]
     command: Sequence[str] = ()
     key_prefix: str = snapshot.USER_KEYS
-    is_strict: bool = False
+    is_strict: bool = True
     folder: str = ""
     """The absolute name of the folder that a watch acknowledges instead of those that the templates read."""
 
@@ -79,7 +79,6 @@ class Renderer:
         self._console, self._source, self._options = console, source, options
         self._outputs = [(pair, self._open_output(pair)) for pair in options.pairs]
         self._warnings: tuple[str, ...] = ()
-        self._printed: tuple[str, ...] = ()
         self._empty_prefixes: frozenset[str] = frozenset()
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
@@ -182,7 +181,7 @@ class Renderer:
         """Return the failure of a step's last attempt, if the keys may be its cause."""
         error = self._failures.get(step)
         if isinstance(error, template.TemplateError):
-            cause = "a warning, which --strict does not permit" if isinstance(error, _StrictError) else "an error"
+            cause = "a warning" if isinstance(error, _StrictError) else "an error"
             return schedule.Failure(f"the template has {cause}; see the log of `kv render`", is_certain=True)
         return schedule.Failure(error.summary) if isinstance(error, CommandError) else None
 
@@ -253,15 +252,14 @@ class Renderer:
 
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
-        printed = warnings
         if (named := self._folders.get(self._options.folder)) and not named.values:
-            printed += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
-        for warning in printed:
-            if warning not in self._printed:
+            warnings += (f"there are no keys in {self._options.folder}, which --acknowledge names",)
+        for warning in warnings:
+            if warning not in self._warnings:
                 self._console.message(f"warning: {warning}")
-        self._warnings, self._printed = warnings, printed
+        self._warnings = warnings
         if warnings and self._options.is_strict:
-            raise _StrictError("nothing was replaced, because --strict permits no warning")
+            raise _StrictError("nothing was replaced, because of a warning", hint="to accept warnings, add --no-strict")
 
     def _note_empty_prefixes(self, results: Sequence[template.Rendered]) -> None:
         """Mention each prefix that has begun to match no key. An empty folder is legitimate, so this is no warning."""

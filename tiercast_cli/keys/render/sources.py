@@ -25,7 +25,7 @@ from tiercast.connection.portable import runtimes
 from tiercast_cli.console import fleet, session
 from tiercast_cli.keys import kv_published, kv_requests
 from tiercast_cli.keys.render import key_index, snapshot
-from tiercast_cli.keys.settings import site_text
+from tiercast_cli.keys.settings import base_reads, site_text
 from tiercast_core.document import selection as selectors
 
 if TYPE_CHECKING:
@@ -121,12 +121,19 @@ class Source(abc.ABC):
         return folders
 
     def has_keys(self, selection: snapshot.Selection) -> bool:
+        return self._probe(selection) is True
+
+    def is_empty(self, selection: snapshot.Selection) -> bool:
+        return self._probe(selection) is False
+
+    def _probe(self, selection: snapshot.Selection) -> bool | None:
+        """Return whether there are any such keys, or None if they cannot be read."""
         try:
             return bool(self._sample_keys(selection))
         except errors.TiercastError as error:
             if api_client.code_of(error) not in key_index.DENIED:
                 raise
-            return False
+            return None
 
     def list_keys(self, prefix: str, after: str) -> list[str]:
         """Return some of the readable keys that have a prefix and follow `after`. They are no part of the snapshot."""
@@ -250,12 +257,13 @@ class Coordinator(Source):
     further request.
     """
 
-    def __init__(self, console: session.Session) -> None:
+    def __init__(self, console: session.Session, *, wants_base: bool = False) -> None:
         super().__init__(console)
+        self._wants_base = wants_base
         self._client = console.client()
         self._api: transport.Transport | None = None
         self._denied: set[snapshot.Selection] = set()
-        self._has_named_base = False
+        self._has_named_base = wants_base
 
     def _fetch_keys(self, selection: snapshot.Selection) -> snapshot.Values:
         query = {"key": selection.name, "prefix": selection.prefix}
@@ -266,6 +274,8 @@ class Coordinator(Source):
                 raise
             self._discard_snapshot()
             raise SnapshotExpiredError from error
+        if pages[0].overriding_sites and not self._wants_base:
+            base_reads.check(self._console, selection.name, is_prefix=selection.prefix)
         if pages[0].overriding_sites and not self._has_named_base:
             self._has_named_base = True
             self._console.message(site_text.describe_use(pages[0].overriding_sites, selection.name))

@@ -4,6 +4,7 @@ Invariant: whoever writes the keys cannot replace an inherited variable.
 """
 
 import contextlib
+import functools
 import os
 import pathlib
 import shutil
@@ -24,7 +25,7 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 from tiercast_cli.console import options, session
 from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
-from tiercast_cli.keys.settings import program_runs, program_turns, program_values, site_text
+from tiercast_cli.keys.settings import base_reads, program_runs, program_turns, program_values, site_text
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
@@ -112,6 +113,7 @@ _restart_options = options.combine(
     type=click.Path(dir_okay=False, path_type=pathlib.Path),
     help="Also save the secrets for a start during an outage, in this private but unencrypted file.",
 )
+@base_reads.option
 @kv_published.local_options
 @options.system
 def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: str | None, **given: Any) -> int:  # noqa: ANN401 click's values
@@ -123,7 +125,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     """
     console, words = session.current(), kv_programs.program()
     variables = _choose_converter(prefix, given.pop("env_json"), given.pop("env_prefix"), given.pop("separator"))
-    secret_cache, allow_empty = given.pop("secret_cache"), given.pop("allow_empty")
+    secret_cache, allow_empty, wants_base = map(given.pop, ("secret_cache", "allow_empty", "base"))
     restarts = _read_restart_options(given)
     if (allow_empty or secret_cache is not None) and secrets is None:
         raise errors.UsageError(f"{'--allow-empty' if allow_empty else '--secret-cache'} requires --secrets")
@@ -136,7 +138,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         api = transport.create(console.system(), RETRY_S)
         source = sources.Store(lambda: api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         source.starts_empty = secrets is not None and source.prefix == key_names.absolute(f"{secrets.rstrip('/')}/")
-        source.on_overrides = lambda count: console.message(site_text.describe_use(count, prefix))
+        source.on_overrides = None if wants_base else functools.partial(_check_base, console, source.prefix)
         if isinstance(variables, settings_variables.JsonVariable):
             variables.shapes = _read_shapes(console, source.prefix)
         if restarts is not None and not given["together"]:
@@ -152,6 +154,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     settings = deferred.DeferredSettings(source, variables, cache, pathlib.Path(words[0]).name)
     with kv_programs.printing_client_log(console, "warning: "), settings:
         runtimes.run(settings.begin(runtimes.BLOCKING))
+        if isinstance(source, sources.Store):
+            source.on_overrides = None  # a later section must not stop the updates; the coordinator then warns
         runner = program_runs.Runner(console, words, settings, restarts, turns)
         code = runner.run()
     if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
@@ -159,6 +163,11 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         reports.after_last_reports(source, is_sent.set)
         is_sent.wait()
     return code
+
+
+def _check_base(console: session.Session, folder: str, overriding_sites: int) -> None:
+    base_reads.check(console, folder, is_prefix=True)
+    console.message(site_text.describe_use(overriding_sites, folder))
 
 
 def _run_once(

@@ -78,7 +78,7 @@ def _prepare(encoded: bytes) -> Prepared:
     notes = [f"{what} is not enforced ({wording.listing(where)})" for what, where in expander.dropped.items()]
     if across:
         rules = ", ".join(f"`{rule}`" for rule in sorted(across))
-        notes.append(f"rules across keys ({rules}) are checked by `kv apply`, but not when a key is written or deleted")
+        notes.append(f"rules across keys ({rules}) are checked by `kv apply`, but not when a key is written")
     if loose := list(_loose_numbers(schema)):
         notes.append(
             f"any text is accepted for {wording.listing(loose)}, which may be a number or a string; for a Decimal, "

@@ -5,6 +5,7 @@ import contextlib
 import msgspec
 import pytest
 
+from coordinator.keyspace import required_keys
 from coordinator.store import commands
 from tests.support import mic_world, people_world
 from tiercast import errors
@@ -53,7 +54,37 @@ async def test_a_transaction_with_one_invalid_put_writes_nothing():
         await world.call(V.KV_TXN, kv.Txn(success=(put("a", ""),), failure=(put("shop/prot", "1"),)), "usage")
         assert [item.key for item in (await world.store.scan(b"/kv/")).items] == [b"/kv/shopping"]
         await world.call(V.KV_PUT, kv.Put(key="shop/port", value="8080"))
-        await world.call(V.KV_DELETE, kv.Delete(key="shop/port"))
+
+
+DB = {"type": "object", "properties": {"host": {"type": "string"}, "user": {"type": "string"}}, "required": ["host"]}
+NESTED = {
+    "properties": {"port": {}, "note": {}, "db": DB, "cache": {"anyOf": [DB, {"type": "null"}]}},
+    "required": ["port", "db"],
+}
+STORED = ("port", "note", "db/host", "db/user", "cache/host", "cache/user")
+
+
+def delete(key):
+    return kv.Operation(op="delete", key=f"shop/{key}", prefix=key[-1:] in {"", "/", "o"})
+
+
+@pytest.mark.parametrize(
+    ("stored", "operations", "code"),
+    [
+        *((STORED, [delete(one)], "usage") for one in ("port", "po", "db/host", "db/", "cache/host")),
+        *((STORED, [delete(one)], "") for one in ("note", "no", "db/user", "cache/", "")),
+        (STORED, [delete("cache/host"), delete("cache/user")], ""),
+        (STORED, [kv.Operation(op="put", key="shop/db/host", value="a", ttl_s=60)], "usage"),
+        (STORED, [kv.Operation(op="put", key="shop/db/user", value="a", ttl_s=60)], ""),
+        (("port",), [delete("port")], "usage"),
+        (("note", "db/host", "db/user"), [delete("db/user")], ""),
+        (("note", "db/host", "db/user"), [delete("db/host")], "usage"),
+    ],
+)
+async def test_a_required_key_can_neither_be_deleted_nor_expire(stored, operations, code):
+    async with World(document=document(schemas={"shop/": NESTED})).leader() as world:
+        await world.call(V.KV_TXN, kv.Txn(success=tuple(put(f"shop/{one}", "a") for one in stored)))
+        await world.call(V.KV_TXN, kv.Txn(success=tuple(operations)), code)
 
 
 async def test_the_shortcut_for_single_puts_declines_an_invalid_value():
@@ -63,6 +94,9 @@ async def test_the_shortcut_for_single_puts_declines_an_invalid_value():
         space._check_put(commands.put(b"/kv/shop/port", b"8080"))
         with pytest.raises(errors.TiercastError):
             space._check_put(commands.put(b"/kv/shop/port", b"808O"))
+        assert not required_keys.is_harmless(
+            space.schemas.folder(b"/kv/shop/"), commands.Put(b"/kv/shop/port", b"1", 7)
+        )
 
 
 async def test_a_whole_folder_is_checked_for_those_who_may_read_it():

@@ -134,12 +134,11 @@ async def test_no_put_can_leave_a_union_without_its_discriminator(world):
     assert (await world.kv_apply("storage: {path: /a}", "--yes", "--prune")).exit == 3
 
 
-@pytest.mark.parametrize("names", [("kind", "path"), ("path", "kind")])
-async def test_the_keys_of_a_union_can_be_deleted_one_by_one(world, names):
+async def test_a_union_can_be_deleted_but_not_its_required_key_alone(world):
     await world.own(SHOP, {"storage/kind": "disk", "storage/path": "/a"})
-    for name in names:
-        done = await world.tiercast("kv", "del", f"shop/storage/{name}")
-        assert done.exit == 0, done
+    assert (await world.tiercast("kv", "del", "shop/storage/path")).exit == 64
+    done = await world.tiercast("kv", "del", "shop/storage/", "--prefix", "--yes")
+    assert done.exit == 0, done
     assert "storage" not in (await world.tiercast("kv", "get", "shop/", "--prefix")).out
 
 

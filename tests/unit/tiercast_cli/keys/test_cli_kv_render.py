@@ -44,6 +44,9 @@ class Data:
     def has_keys(self, selection):
         return any(map(selection.contains, self.keys))
 
+    def is_empty(self, selection):
+        return not self.has_keys(selection)
+
     def read_services(self, site):
         return services.ServiceList(services=self.instances)
 
@@ -398,6 +401,12 @@ def test_a_rendering_says_once_that_it_reads_the_base(cli):
     assert cli.render().stderr.count("note: this is the base, and 3 sites override values of a; ") == 1
 
 
+def test_an_empty_key_prefix_keeps_the_old_file(cli):
+    cli.system.answers[Verb.KV_GET] = listing(7)
+    (cli.folder / "t.j2").write_text("{{ key('limit', 0) }}")
+    assert (cli.render("--key-prefix", "prdo").exit, cli.file.read_text()) == (3, "old")
+
+
 def test_the_name_of_a_key_cannot_start_a_line(cli):
     cli.system.answers[Verb.KV_GET] = [listing(7, a="x*\nupdated out"), listing(7)]
     (cli.folder / "t.j2").write_text("{{ key(key('a')) }}")
@@ -408,11 +417,11 @@ def test_the_name_of_a_key_cannot_start_a_line(cli):
 
 
 @pytest.mark.parametrize(("value", "text"), [("", "{{ key('a') | int }}"), ("off", "{{ 1 if key('a') | int else 0 }}")])
-def test_with_strict_a_warning_keeps_the_old_file(cli, value, text):
+def test_a_warning_keeps_the_old_file(cli, value, text):
     cli.system.answers[Verb.KV_GET] = listing(7, a=value)
     (cli.folder / "t.j2").write_text(text)
-    assert (cli.render("--strict").exit, cli.file.read_text()) == (3, "old")
-    assert (cli.render().exit, cli.file.read_text()) == (0, "0")
+    assert (cli.render().exit, cli.file.read_text()) == (3, "old")
+    assert (cli.render("--no-strict").exit, cli.file.read_text()) == (0, "0")
 
 
 @pytest.mark.parametrize("prefix", ["app", "app/", "/kv/app"])

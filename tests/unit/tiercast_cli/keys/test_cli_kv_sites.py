@@ -1,7 +1,9 @@
 """Values by site, from the commands to what the coordinator publishes."""
 
 import collections
+import contextlib
 import dataclasses
+import pathlib
 import re
 import shlex
 import types
@@ -19,6 +21,7 @@ from tiercast.api import base, kv, readers, site_values
 from tiercast.common import limits
 from tiercast.connection.portable import runtimes
 from tiercast.settings import sources
+from tiercast_cli.keys import kv_programs
 from tiercast_core.propagation.keys import site_table
 
 pytestmark = pytest.mark.anyio
@@ -241,7 +244,23 @@ async def test_sections_without_their_option_draw_a_hint(world):
     assert (done.exit, "pass a file of sections with --sites" in done.stderr) == (3, True)
 
 
-async def test_a_plan_warns_if_the_site_of_a_section_is_removed_or_renamed(world):
+async def test_a_renamed_site_must_not_lose_its_section(world):
+    document = site_world.document({name.replace("b2", "b9"): country for name, country in COUNTRIES.items()})
+    await world.call(V.PLAN, base.Plan(source=base.Source(files=(mic_world.file(document),))), "refused")
+
+
+@pytest.mark.parametrize(
+    ("site", "name", "options", "code"),
+    [("b2", "tills", (), 64), ("b2", "tills", ("--base",), 0), ("b1", "tills", (), 0), ("", "tax", (), 0)],
+)
+async def test_a_site_with_its_own_value_does_not_render_the_base(world, monkeypatch, site, name, options, code):
+    monkeypatch.setattr(kv_programs, "exit_on_signals", contextlib.nullcontext)  # the command runs in a thread
+    (template := pathlib.Path("t.j2")).write_text(f"{{{{ key('till/{name}', 0) }}}}")
+    done = await world.tiercast("kv", "render", str(template), "-", *options, environment={"TIERCAST_SITE": site})
+    assert done.exit == code, done
+
+
+async def test_a_plan_warns_if_the_site_of_a_section_is_removed(world):
     document = site_world.document({name: country for name, country in COUNTRIES.items() if name != "b2"})
     planned = await world.call(V.PLAN, base.Plan(source=base.Source(files=(mic_world.file(document),))))
     assert any("will match no site: site:b2" in one["message"] for one in planned["plan"]["warnings"])
@@ -257,6 +276,8 @@ async def test_a_renamed_site_gets_its_new_values_or_keeps_those_of_its_former_n
     for by_site in parts.values():
         by_site["lyon"] = by_site.pop("b2")
     source = base.Source(files=(mic_world.file(msgspec.structs.replace(document, **parts)),))
+    await world.call(V.APPLY, base.Apply(source=source, steps=-1), "refused")
+    assert (await world.kv_apply(BASE, SECTIONS + "site:lyon: {$optional: true, tills: 2}\n")).exit == 0
     await world.call(V.APPLY, base.Apply(source=source, steps=-1))
     await conditions.eventually(lambda: "lyon" in world.served.ctx.kv.owned.table_of(b"/kv/till/").rows)
     assert await world.at("lyon") == values
