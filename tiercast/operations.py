@@ -28,6 +28,8 @@ class Changes(msgspec.Struct, frozen=True):
     """If true, `events` lists every existing key, and the watcher must discard the keys that it knew before."""
     staged: tuple[int, ...] = ()
     """The revisions at which staged changes that were still running at `revision` have written the folder."""
+    types: tuple[kv.Event, ...] = ()
+    """The changes of the hidden keys that hold the types of settings."""
 
 
 class _Committed(msgspec.Struct, frozen=True):
@@ -109,15 +111,22 @@ async def poll(
         if revision:
             batch = await key_requests.poll_changes(api.once().read, key, revision, prefix=prefix, previous=previous)
             if not batch.reset:
-                return Changes(batch.revision, items.name_batch_keys(batch).events, staged=batch.staged or ())
+                return Changes(
+                    batch.revision,
+                    items.name_batch_keys(batch).events,
+                    staged=batch.staged or (),
+                    types=batch.types or (),
+                )
         current = await _read(api, key, prefix=prefix)
     except errors.TiercastError as error:
         if not transport.is_temporary(error):
             raise
         await api.pause()
         return None
-    events = tuple(kv.Event(type="put", item=item) for item in current.items)
-    return Changes(current.revision, events, reset=True, staged=current.staged or ())
+    events, types = (
+        tuple(kv.Event(type="put", item=item) for item in one) for one in (current.items, current.types or ())
+    )
+    return Changes(current.revision, events, reset=True, staged=current.staged or (), types=types)
 
 
 async def wait_published(api: transport.Transport, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:

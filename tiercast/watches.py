@@ -152,4 +152,5 @@ class Watch:
         if not self._is_on_standby and await self._standby(api, 0.0):  # a standby has come back
             self.close()
         events = tuple(event for batch in batches for event in items.name_batch_keys(batch).events)
-        return operations.Changes(batches[-1].revision, events, staged=batches[-1].staged or ())
+        types = tuple(event for batch in batches for event in batch.types or ())
+        return operations.Changes(batches[-1].revision, events, staged=batches[-1].staged or (), types=types)

@@ -32,7 +32,10 @@ async def browse(ctx: context.RequestContext, caller: context.Caller, request: b
     prefix = access.prefix(request.key, "", writes=False)
     after = key_access.full_prefix(key_access.decode_text(request.after, "")) if request.after else b""
     limit = min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
-    page = await access.scan(store_watch.ScanQuery(prefix, limit, after), 0)
+    page = await access.scan_past_markers(store_watch.ScanQuery(prefix, limit, after), 0)
+    page = msgspec.structs.replace(
+        page, items=tuple(one for one in page.items if not key_names.is_type_marker(one.key))
+    )
     folders: list[str] = []
     if request.folders and page.more and prefix.startswith(keys.KV):
         folders, names = await _folders_and_keys(access, prefix)
@@ -91,7 +94,7 @@ async def _describe(
     shape = schema.shape.at(folder.removeprefix(schema.prefix.decode()).split("/")[:-1])
     scan = await access.scan(store_watch.ScanQuery(prefix, limits.KV_CHECKED_KEYS), 0)
     access.charge(len(scan.items))
-    stored = {item.key.decode(errors="replace"): item for item in scan.items}
+    stored = {item.key.decode(errors="replace"): item for item in scan.items if not key_names.is_type_marker(item.key)}
     values = {key: item.value for key, item in stored.items()}
     settings = [] if scan.more else await anyio.to_thread.run_sync(list, setting_list.find(shape, folder, values))
     found = await _summaries(ctx, access, [stored[one.key] for one in settings if one.key in stored], request, schemas)
@@ -142,7 +145,7 @@ async def _all_names(access: operations.Access) -> AsyncIterator[Sequence[bytes]
     names = access.space.usage.names()
     access.charge(len(names) // NAMES_PER_KEY_READ)
     for start in range(0, len(names), NAMES_PER_TURN):
-        yield names[start : start + NAMES_PER_TURN]
+        yield [key for key in names[start : start + NAMES_PER_TURN] if not key_names.is_type_marker(key)]
         await anyio.lowlevel.checkpoint()
 
 

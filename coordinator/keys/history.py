@@ -19,7 +19,7 @@ from coordinator.state import key_history, keys
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import limits, wording
+from tiercast.common import key_names, limits, wording
 from tiercast_core import names
 from tiercast_core.document import upward_keys
 from tiercast_core.host import logs
@@ -48,6 +48,7 @@ async def read(ctx: context.RequestContext, caller: context.Caller, request: kv.
     await _catch_up(space, 0 if item is None or not key.startswith(keys.KV) else item.mod_revision)
     prefixes = (key, *(keys.folder_record(kind, key) for kind in keys.FOLDER_RECORDS if key.startswith(keys.KV)))
     selected = [one for one in recorder.index.slots if one.startswith(prefixes)] if request.prefix else [key]
+    selected = [one for one in selected if not key_names.is_type_marker(one)]
     access.charge(len(selected))
     slots, revision = recorder.index.newest(selected, limit + 1, before), space.usage.revision
     whole = {

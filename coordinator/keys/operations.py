@@ -91,6 +91,14 @@ class ReadAccess(abc.ABC):
             query.prefix, limit=query.limit, revision=revision, after=query.after, between=query.between
         )
 
+    async def scan_past_markers(self, query: store_watch.ScanQuery, revision: int) -> port.Scan:
+        """Like `scan`, but the markers of types do not count towards the limit."""
+        page = await self.scan(query, revision)
+        while page.more and (missing := query.limit - len(_split_markers(page.items)[0])) > 0:
+            rest = await self.scan(store_watch.ScanQuery(query.prefix, missing, page.items[-1].key), page.revision)
+            page = msgspec.structs.replace(page, items=(*page.items, *rest.items), more=rest.more)
+        return page
+
     async def watch(self, prefix: bytes, revision: int, *, exact: bool) -> tuple[port.Watch, int]:
         """Open a watch that starts at `revision`, or now if that is 0. Return the watch and its first revision."""
         # The revision in etcd's status is not read with a quorum, so it may be outdated.
@@ -186,7 +194,8 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
     after = key_access.full_prefix(key_access.decode_text(request.after, request.encoding)) if request.after else b""
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
-    page = await access.scan(store_watch.ScanQuery(prefix, limit, after), request.revision)
+    query = store_watch.ScanQuery(prefix, limit, after)
+    page = await (access.scan if exact else access.scan_past_markers)(query, request.revision)
     access.charge(len(page.items))
     items = [item for item in page.items if not exact or item.key == exact]
     fitting = _count_fitting(items, keys_only=request.keys_only)
@@ -196,15 +205,24 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
     if is_paged and not prefix.startswith(ack_keys.PREFIX) and isinstance(store := access.space.store, port.Paging):
         store.note_page(page.revision, is_first=not after, is_last=not more)
     reporters = access.reporters(item.key for item in items[:fitting]) or msgspec.UNSET
+    shown, markers = (items, []) if exact else _split_markers(items[:fitting])
     return kv_types.Ranged(
         revision=page.revision,
-        items=_items(items[:fitting], request),
+        items=_items(shown, request),
+        types=_items(markers, request) or msgspec.UNSET,
         more=more,
         reporters=reporters,
         staged=msgspec.UNSET if exact else await access.find_staged(prefix, page.revision, is_write=False),
         overriding_sites=access.count_overriding_sites(prefix, is_prefix=not exact) or msgspec.UNSET,
         is_development=(not exact and settings.is_development_server()) or msgspec.UNSET,
     )
+
+
+def _split_markers(items: Sequence[port.KeyValue]) -> tuple[Sequence[port.KeyValue], list[port.KeyValue]]:
+    markers = [item for item in items if not item.value and key_names.is_type_marker(item.key)]
+    return [
+        item for item in items if item.value or not key_names.is_type_marker(item.key)
+    ] if markers else items, markers
 
 
 def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
@@ -343,17 +361,19 @@ async def _watch_response(
     two transactions, and the client fetches the remaining events with its next request.
     """
     size, last = 0, 0
-    items: list[kv_types.Event] = []
+    items, markers = list[kv_types.Event](), list[kv_types.Event]()
     for count, event in enumerate(events):
         size += len(event.item.key) + len(event.item.value)
         if count and event.item.mod_revision != last and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
-            return kv_types.Watched(revision=last, events=tuple(items))
+            revision = last
+            break
         if count and not count % limits.KV_EVENTS_PER_TURN:
             await anyio.sleep(limits.KV_TURN_PAUSE_S)
         last, item = event.item.mod_revision, key_access.to_api_item(event.item, encoding=encoding)
         before = key_access.to_api_item(old, encoding=encoding) if previous and (old := previous[count]) else None
-        items.append(kv_types.Event(type="delete" if event.deleted else "put", item=item, previous=before))
-    return kv_types.Watched(revision=revision, events=tuple(items))
+        kind = markers if key_names.is_type_marker(event.item.key) else items
+        kind.append(kv_types.Event(type="delete" if event.deleted else "put", item=item, previous=before))
+    return kv_types.Watched(revision=revision, events=tuple(items), types=tuple(markers) or msgspec.UNSET)
 
 
 async def usage(ctx: context.RequestContext, caller: context.Caller, _request: kv_types.Nothing) -> kv_types.Usage:
@@ -381,6 +401,7 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
         txn_conditions=limits.KV_TXN_CONDITIONS,
         guarded_keys=limits.KV_CHECKED_KEYS,
         sections_bytes=limits.KV_SECTIONS_BYTES,
+        hides_types=True,
     )
 
 
@@ -425,6 +446,7 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     check(branches, may_be_empty=has_records)
     await check_leases_and_deletes(access, branches)
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
+    hidden = await _count_markers(access, branches)
     overriding_sites = 0
     staged_folders: tuple[str, ...] = ()
     if arguments.folder is msgspec.UNSET and not has_records:
@@ -440,13 +462,18 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     results, written = result.responses, _list_written(branches, result)
     if has_records and arguments.folder:
         written.append((key_access.full_prefix(arguments.folder.prefix.encode()), True))
+    executed = branches.success if result.succeeded else branches.failure
     if result.repeated and request:
-        executed = branches.success if result.succeeded else branches.failure
         results = await replay.responses(access.space.store, executed, result.revision)
     free_bytes = limits.KV_PAGE_BYTES
     responses = []
-    for operation, response in zip(operations, results, strict=False):
-        responses.append(_response(operation, response, arguments.encoding, free_bytes))
+    for operation, own, response in zip(operations, executed, results, strict=False):
+        shown = (
+            port.Deleted(max(response.count - hidden.get(own, 0), 0))
+            if isinstance(response, port.Deleted)
+            else response
+        )
+        responses.append(_response(operation, shown, arguments.encoding, free_bytes))
         free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
     return kv_types.Done(
         revision=result.revision,
@@ -458,6 +485,13 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
         is_followed=followers.is_followed(ctx, written),
         has_clients=followers.has_clients(ctx, written) or msgspec.UNSET,
     )
+
+
+async def _count_markers(access: Access, branches: transactions.Branches) -> dict[commands.Operation, int]:
+    """Return how many markers of types each deletion of a prefix would remove, among its first page of keys."""
+    ranges = [one for one in (*branches.success, *branches.failure) if isinstance(one, commands.Delete) and one.end]
+    store = access.space.store
+    return {one: len(_split_markers((await store.scan(one.key, limit=limits.KV_PAGE_KEYS)).items)[1]) for one in ranges}
 
 
 def _list_written(branches: transactions.Branches, result: port.TxnResult) -> list[tuple[bytes, bool]]:
@@ -489,8 +523,9 @@ def check(branches: transactions.Branches, *, may_be_empty: bool = False) -> Non
     operations = (*branches.success, *branches.failure)
     if len(operations) + len(branches.compare) > limits.KV_TXN_OPERATIONS:
         ranges = sum(not isinstance(one, commands.Put) and bool(one.end) for one in operations)
+        markers = min(sum(key_names.is_type_marker(one.key) for one in operations), limits.KV_TXN_MARKERS)
         for noun, count, limit in (
-            ("operations", len(operations) + len(branches.compare), limits.KV_TXN_PARTS),
+            ("operations", len(operations) - markers + len(branches.compare), limits.KV_TXN_PARTS),
             ("conditions", len(branches.compare), limits.KV_TXN_CONDITIONS),
             ("operations on a prefix", ranges, limits.KV_TXN_OPERATIONS),
         ):
@@ -606,7 +641,8 @@ def _response(
             return kv_types.Response(op=operation.op)
         case port.Deleted(count):
             return kv_types.Response(op=operation.op, deleted=count)
-        case port.Ranged(items, more):
+        case port.Ranged(found, more):
+            items = _split_markers(found)[0] if operation.prefix else found
             fitting = _count_fitting(items, keys_only=False, room=room, least=0)
             result = tuple(key_access.to_api_item(item, encoding=encoding) for item in items[:fitting])
             return kv_types.Response(op=operation.op, items=result, more=more or fitting < len(items))

@@ -13,6 +13,7 @@ from coordinator.request import context, tracks
 from coordinator.state import key_history, keys
 from coordinator.store import commands
 from tiercast.api import kv, site_values
+from tiercast.common import key_names
 from tiercast_core import names
 from tiercast_core.document import model
 from tiercast_core.support import long_work
@@ -39,7 +40,7 @@ async def read(
     space, folder = access.space, await site_listing.find_folder(ctx, access, key, site)
 
     def selects(own: bytes) -> bool:
-        return own.startswith(key) if is_prefix else own == key
+        return own.startswith(key) and not key_names.is_type_marker(own) if is_prefix else own == key
 
     async with space.hold(folder):
         await space.usage.catch_up(space.history.written)

@@ -1,6 +1,7 @@
 """Shows the sections of an owned folder, where its keys differ, and the values that one site has."""
 
 import collections
+import itertools
 from collections.abc import Iterator
 
 import msgspec
@@ -12,6 +13,7 @@ from coordinator.request import context
 from coordinator.store import port
 from tiercast import errors
 from tiercast.api import findings, site_values
+from tiercast.common import key_names
 from tiercast_core import names
 from tiercast_core.document import upward_keys
 from tiercast_core.propagation.keys import site_table
@@ -97,6 +99,8 @@ def list_values(
 ) -> Iterator[site_values.Value]:
     base, cells, own = content.base, table.cells_of(row), _sources(content, table, row)
     for name in sorted({*base.entries, *own.values}) if row.state is not site_table.State.WITHHELD else ():
+        if key_names.is_type_marker(name):
+            continue
         entry = site_table.visible(base.folder, name, row, cells.get(name), base.entries.get(name))
         key = (base.folder + name).decode(errors="backslashreplace")
         if entry is None:
@@ -115,7 +119,7 @@ def _differences(content: evaluation.FolderState, table: site_table.Table) -> It
             by_row[row].append(site)
     for row, sites in by_row.items():
         own = _sources(content, table, row)
-        for name in {*own.values, *content.base.covered(own.removed)}:
+        for name in itertools.filterfalse(key_names.is_type_marker, {*own.values, *content.base.covered(own.removed)}):
             found[name, own.values.get(name), own.source(name)] += sites
     for (name, value, section), sites in sorted(found.items(), key=lambda item: (item[0][0], min(item[1]))):
         yield site_values.Difference(

@@ -56,7 +56,7 @@ async def check(
 
 def _removes(write: _Write) -> bool:
     if isinstance(write, commands.Delete):
-        return True
+        return not key_names.is_type_marker(write.key)
     return bool(write.lease) and not key_names.is_named_after_lease(write.key.decode(errors="replace"), write.lease)
 
 
@@ -98,10 +98,16 @@ async def _find_folders_at_risk(store: port.Store, checker: checking.Checker, re
                 found.add(checker.prefix)
         elif one.key.startswith(checker.prefix) and one.key != checker.prefix:
             for folder, inner in _list_demands(checker, one.key):
-                if folder in found or has_range or (await store.scan(inner, limit=1)).count <= len(removals):
+                if folder in found or has_range or await _has_at_most(store, inner, len(removals)):
                     found.add(folder)
                     break
     return found
+
+
+async def _has_at_most(store: port.Store, folder: bytes, count: int) -> bool:
+    """Return whether a folder may have no more than `count` keys. A marker of types can precede each of them."""
+    items = (await store.scan(folder, limit=2 * count + 2)).items
+    return sum(not key_names.is_type_marker(item.key) for item in items) <= count
 
 
 def _introduced(

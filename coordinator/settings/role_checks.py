@@ -14,7 +14,6 @@ from coordinator.keyspace.sites import evaluation
 from coordinator.request import context
 from tiercast.common import key_names, wording
 from tiercast_core.document import expansion, published_keys, references
-from tiercast_core.document.key_schemas import checking
 from tiercast_core.settings import settings_variables
 from tiercast_core.support import long_work
 
@@ -49,10 +48,8 @@ class Check:
         access: operations.Access,
         prefix: bytes,
         values: _Values,
-        checkers: Sequence[checking.Checker],
     ) -> None:
         self._ctx, self._access, self._prefix, self._values = ctx, access, prefix, values
-        self._shapes = [(one.prefix.decode(errors="replace"), one.shape) for one in checkers]
 
     async def run(self, outcome: evaluation.Outcome | None = None) -> tuple[str, ...]:
         """Return the warnings. `outcome` has the values by site, if the folder has sections."""
@@ -105,13 +102,11 @@ class Check:
         texts = {
             key[start:].decode(errors="replace"): value.decode(errors="replace")
             for key, value in values.items()
-            if key.startswith(use.folder)
+            if key.startswith(use.folder) and not key_names.is_type_marker(key)  # the write may replace the markers
         }
         if not texts and start < len(self._prefix):  # the rest of the role's folder may be unknown
             return
         converter = settings_variables.choose_for_role(folder, use.json_name)
-        if isinstance(converter, settings_variables.JsonVariable):
-            converter.shapes = self._shapes
         shown = folder.removeprefix(key_names.ROOT)
         problems = [
             f"no change of {shown} can reach the program: {one.message}" for one in converter.find_errors(texts)

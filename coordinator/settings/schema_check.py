@@ -48,7 +48,7 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
             folders.append(new := await change.schema.prepare())
             stored = await folder_keys.read_checked(space.store, change.prefix) if change.is_needed(space.owned) else ()
             problems = await anyio.to_thread.run_sync(list, schema_problems.stored_secrets(new, stored))
-        roles = role_checks.Check(ctx, access, prefix, values, folders)
+        roles = role_checks.Check(ctx, access, prefix, values)
         if not problems and (request.sections or (prefix in space.owned.sections and not request.partial)):
             schema = change.resulting(space.owned, prefix)
             checked, outcome = await _check_sites(ctx, caller, request, prefix, values, schema)

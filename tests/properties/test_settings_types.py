@@ -25,6 +25,7 @@ import pytest
 import yaml
 
 from tests.support import settings_folders as folders
+from tiercast.common import key_tree, key_types
 from tiercast.settings import models as converters
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys.settings import kv_file
@@ -284,7 +285,7 @@ def play(seed):
         if reasons:
             yield re.sub(r"^[^:]*: (at [^,]*, )?|^.*?(?= is | has )", "", reasons[0])
             continue
-        found, _ = folders.load(reader, keys.texts)
+        found, _ = folders.load(reader, folders.with_types(keys))
         if has_sources:
             assert type(found) is reader
             found = model.model_construct(**dict(found))
@@ -292,8 +293,12 @@ def play(seed):
             assert getattr(value, "kind", "") == "ambiguous", f"{name} has changed: {story}"
             assert any(name[1:] in warning for warning in keys.warnings), f"{name} has changed in silence: {story}"
         for form in ("yaml", "json"):
-            exported = kv_file.format_file(keys.texts, form, folders.PREFIX, folders.listed(schema))
-            assert folders.to_keys(schema, exported).texts == keys.texts, story
+            exported = kv_file.format_file(folders.with_types(keys), form, folders.PREFIX, folders.listed(schema))
+            again = folders.to_keys(schema, exported)
+            assert again.texts.keys() == keys.texts.keys(), story
+            for name, text in keys.texts.items():  # JSON has only one spelling of a boolean
+                is_word = form == "json" and keys.codes[name] != key_types.STRING
+                assert again.texts[name] in {text, key_tree.YAML_WORDS.get(text) if is_word else text}, story
         yield "accepted"
 
 

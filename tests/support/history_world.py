@@ -13,6 +13,7 @@ from coordinator.store import commands
 from tests.support import conditions, mic_world, people_world, terminal
 from tiercast import errors
 from tiercast.api import base, kv
+from tiercast.common import key_names
 from tiercast_core.document import model
 
 V = base.Verb
@@ -96,6 +97,7 @@ class World(people_world.World):
 
     async def values(self, prefix="flags/"):
         items = (await self.store.scan(keys.KV + prefix.encode())).items
+        items = [item for item in items if not key_names.is_type_marker(item.key)]
         return {item.key.decode().removeprefix("/kv/" + prefix): item.value.decode() for item in items}
 
     @contextlib.contextmanager

@@ -3,6 +3,7 @@
 import msgspec
 
 from tiercast.api import kv
+from tiercast.common import key_names, key_types
 from tiercast.settings import models
 from tiercast_cli.keys.settings import kv_file
 from tiercast_core.document.key_schemas import checking
@@ -19,6 +20,11 @@ def to_keys(schema, *texts, owned=True, folder=PREFIX):
     return kv_file.to_keys(layers, folder, listed(schema, owned=owned))
 
 
+def with_types(keys):
+    """Return the result of `to_keys` with a marker for its types."""
+    return keys.texts | dict.fromkeys(key_types.to_markers("", keys.codes), "")
+
+
 def problems(schema, texts, *, owned=True):
     """Return what the coordinator says about a whole folder."""
     folder = checking.Checker(PREFIX.encode(), schema, owned=owned)
@@ -30,6 +36,6 @@ def problems(schema, texts, *, owned=True):
 def load(model, texts, **options):
     """Return the settings and the warnings that a program gets."""
     converter = models.Model(model, **options)
-    used = {name: text for name, text in texts.items() if converter.uses(name)}
+    used = {name: text for name, text in texts.items() if converter.uses(name) or key_names.is_type_marker(name)}
     settings = converter.convert(used)
     return settings, converter.warnings(used, settings)

@@ -7,6 +7,7 @@ import msgspec
 
 from tests.support import conditions, mic_world, owned_world
 from tiercast.api import base
+from tiercast.common import key_names
 from tiercast_core.document import model, published_keys
 from tiercast_core.propagation.keys import hash_tree, origin
 
@@ -88,4 +89,5 @@ class World(owned_world.World):
         if not any(folder.startswith(prefix) for prefix in trees):
             return None
         entries = (one for tree in trees.values() for _, one in hash_tree.difference(hash_tree.EMPTY, tree))
+        entries = (one for one in entries if not key_names.is_type_marker(one.key))
         return {one.key[len(folder) :].decode(): one.value.decode() for one in entries if one.key.startswith(folder)}

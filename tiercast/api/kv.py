@@ -93,6 +93,8 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     """The number of sites that have their own values for the requested keys, if there are any."""
     staged: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
     """For a folder, the revisions at which it was written by staged changes that were still running at `revision`."""
+    types: tuple[Item, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The hidden keys with the types and the order of applied files. Only the readers of settings need them."""
     is_development: bool | msgspec.UnsetType = msgspec.UNSET
     """Set by a development server, on which a program may start with its defaults."""
 
@@ -242,6 +244,8 @@ class Watched(msgspec.Struct, frozen=True, kw_only=True):
     """As in `Ranged`, but only in the response to a long poll."""
     staged: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
     """As in `Ranged`, but only in a response with events."""
+    types: tuple[Event, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The changes of the hidden keys that `Ranged` describes."""
 
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -305,6 +309,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """How many keys the `folder` of a transaction may have, or 0 if the coordinator lacks that condition."""
     sections_bytes: int = 0
     """How large the sections of a folder may be, or 0 if the coordinator lacks values by site."""
+    hides_types: bool = False
+    """Whether the coordinator hides the keys that hold types, so that a client may write them."""
     decides_stages: bool = False
     """Whether the coordinator takes a staged change of any keys, and decides whether it needs stages."""
 
@@ -534,6 +540,8 @@ class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
     age_s: float
     """The seconds since the coordinator last confirmed that the server's copy of the keys was current."""
     items: tuple[Item, ...] = ()
+    types: tuple[Item, ...] | msgspec.UnsetType = msgspec.UNSET
+    """As in `Ranged`."""
     is_development: bool | msgspec.UnsetType = msgspec.UNSET
     """Set by a development server, on which a program may start with its defaults."""
 
@@ -548,6 +556,8 @@ class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):
     age_s: float
     events: tuple[Event, ...] = ()
     reset: bool = False
+    types: tuple[Event, ...] | msgspec.UnsetType = msgspec.UNSET
+    """As in `Watched`."""
 
 
 class LocalWrite(msgspec.Struct, frozen=True, kw_only=True):

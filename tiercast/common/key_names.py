@@ -4,6 +4,7 @@ In etcd, `/app/a` is an ordinary key. In Tiercast, a leading slash makes a name 
 `/kv//app/a`.
 """
 
+import re
 from typing import Final
 
 from tiercast import errors
@@ -11,6 +12,8 @@ from tiercast.common import wording
 
 ROOT: Final = "/kv/"
 """The prefix of users' keys, to which a name without a leading slash is relative."""
+TYPE_MARKER: Final = ".types-"
+_TYPE_MARKER: Final = re.compile(r"\.types-[0-9]{1,4}-.*=[a-z]*", re.DOTALL)
 
 
 def absolute(name: str) -> str:
@@ -29,6 +32,14 @@ def is_named_after_lease(name: str, lease: int) -> bool:
     of a lock apply this rule. A few of etcd's client libraries write the lease in decimal.
     """
     return lease != 0 and name.rpartition("/")[2] in {f"{lease:x}", str(lease)}
+
+
+def is_type_marker(name: str | bytes) -> bool:
+    """Return whether a key only holds the types of its neighbours, as `key_types` describes. No listing shows it."""
+    if name[-1:] != ("/" if isinstance(name, str) else b"/"):
+        return False
+    text = name if isinstance(name, str) else name.decode(errors="replace")
+    return _TYPE_MARKER.fullmatch(text[:-1].rpartition("/")[2]) is not None
 
 
 def leading_slash_hint(name: str) -> str:

@@ -7,6 +7,7 @@ Invariant: the coordinator and the clients read a stored text only with `decode_
 """
 
 import decimal
+import itertools
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
@@ -16,6 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from tiercast import errors
+from tiercast.common import key_names
 
 Schema = Any
 """A JSON Schema or a part of one: a mapping, `True` (anything) or `False` (nothing)."""
@@ -77,9 +79,9 @@ def decode_folder(keys: Mapping[str, str], root: Schema, accepts: Accepts = matc
 
 def drop_placeholders(keys: Mapping[str, str]) -> dict[str, str]:
     """Return the keys without those that only stand for a folder: an empty key whose name ends in a slash, as Consul
-    writes it, and the `{}` of a folder that now has keys.
+    writes it and as a marker of types is, and the `{}` of a folder that now has keys.
     """
-    filled = folders(keys) if "{}" in keys.values() else ()
+    filled = folders(itertools.filterfalse(key_names.is_type_marker, keys)) if "{}" in keys.values() else ()
     return {
         name: text
         for name, text in keys.items()

@@ -121,6 +121,7 @@ KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a
 KV_TXN_OPERATIONS = 128  # the same as etcd's default; in the native API, only operations on a prefix count
 KV_TXN_CONDITIONS = 400  # in the native API; a store in etcd takes 456, including the coordinator's own
 KV_TXN_PARTS = 2 * KV_TXN_CONDITIONS  # operations and conditions in the native API
+KV_TXN_MARKERS = 800  # further operations on the hidden keys that hold types
 KV_PAGE_KEYS = 1000
 KV_HISTORY_ENTRIES = 20  # of each key under `keys.history`
 KV_HISTORY_DELETED_S = 30 * 86400.0  # for which a deleted key keeps its history

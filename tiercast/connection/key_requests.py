@@ -119,7 +119,8 @@ async def read_all(send: Send, wanted: dict[str, Any], revision: int = 0) -> kv.
         await cursor.advance(send)
     read = [page for page, _body in cursor.take()]
     items = tuple(item for page in read for item in page.items)
-    return msgspec.structs.replace(read[0], items=items, more=False, reporters=msgspec.UNSET)
+    types = tuple({key_bytes(item): item for page in read for item in page.types or ()}.values()) or msgspec.UNSET
+    return msgspec.structs.replace(read[0], items=items, types=types, more=False, reporters=msgspec.UNSET)
 
 
 def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:

@@ -24,7 +24,7 @@ import msgspec
 
 from tiercast import errors, transport
 from tiercast.api import readers
-from tiercast.common import key_tree, redaction, wording
+from tiercast.common import key_names, key_tree, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
 from tiercast.settings import base_settings, caches, callbacks, models, reports, secret_defaults, sources, staged_keys
 
@@ -72,7 +72,7 @@ class Rejection(NamedTuple):
         if secrets.prefix:
             versions = None if used is None else used.versions
             used = readers.SecretsInUse(prefix=secrets.prefix, state=secrets.state, versions=versions)
-        keys, rejected = len(self.snapshot.keys), self.snapshot.revision
+        keys, rejected = self.snapshot.key_count, self.snapshot.revision
         return status._replace(keys=keys, rejected=rejected, reason=self.reason, postponed="", secrets=used)
 
 
@@ -399,7 +399,8 @@ class Settings(closable.Closable, Generic[_M]):
         old, self._state, self.error = self._state, new, None if clears_error else self.error
         changed = old.snapshot.texts.items() ^ new.snapshot.texts.items() if old and self._on_change else ()
         process = self._process.get()
-        if self._on_change is not None and any(self._converter.uses(name) for name, _ in changed):
+        is_retyped = any(key_names.is_type_marker(name) for name, _ in changed) and old and old.settings != new.settings
+        if self._on_change is not None and (is_retyped or any(self._converter.uses(name) for name, _ in changed)):
             process.last_call = callbacks.call(self._on_change, new.settings, self.prefix)
         outcome = self._callback_error if process.last_call is None else process.last_call
 
@@ -425,7 +426,7 @@ class Settings(closable.Closable, Generic[_M]):
         if secrets.prefix:
             versions = {name: number for name, number in secrets.versions.items() if self._converter.uses(name)}
             used = readers.SecretsInUse(prefix=secrets.prefix, state=secrets.state, versions=versions)
-        return reports.Status(snapshot.revision, len(snapshot.keys), secrets=used)
+        return reports.Status(snapshot.revision, snapshot.key_count, secrets=used)
 
     def _get_status(self) -> reports.Status:
         in_use, rejection = self._in_use, self._rejection  # in this order, because a change clears the rejection first
@@ -442,6 +443,7 @@ class Settings(closable.Closable, Generic[_M]):
             hint = "give the program a secret of its own, which neither single sign-on nor a receiver uses"
         else:
             texts = {name: text or "" for name, text in used.items()}
+            texts |= dict.fromkeys(filter(key_names.is_type_marker, snapshot.keys), "")
             try:
                 settings = self._converter.convert(texts, snapshot.secrets.texts.keys())
             except errors.TiercastError as error:

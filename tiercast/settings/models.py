@@ -6,6 +6,7 @@ Invariant: if the settings have secrets, no error or warning quotes a value.
 
 import contextlib
 import dataclasses
+import functools
 import sys
 import types
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -14,14 +15,14 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from tiercast import errors
-from tiercast.common import key_shapes, key_tree, redaction, wording
+from tiercast.common import key_names, key_shapes, key_tree, key_types, redaction, wording
 from tiercast.settings import base_settings, child_signals, mixed_dataclasses, model_fields, model_schemas, reasons
 
 _M = TypeVar("_M")
 _UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
 _CACHED_NAMES: Final = 20_000
 _TYPING: Final = frozenset({"type", "enum", "const", "$ref", "allOf", "anyOf", "oneOf"})
-_JSON_TYPES, _NULLS = {"boolean", "number", "null", "array", "object"}, {"null", "Null", "NULL", "~"}
+_NULLS: Final = {"null", "Null", "NULL", "~"}
 
 
 class InvalidSettingsError(errors.TiercastError):
@@ -101,6 +102,7 @@ class Model(Generic[_M]):
         has_code = self._has_sources or child_signals.has_own_code(model, self._library.core_schema)
         self._allow_children = child_signals.unblocked if has_code else contextlib.nullcontext
         self._used: dict[str, bool] = {}
+        self._secret_names: Container[str] = ()
         self._last_reading: tuple[Mapping[str, str], dict[str, Any]] | None = None
         """The texts of the last conversion with their first reading, which `warnings` needs too."""
 
@@ -117,6 +119,8 @@ class Model(Generic[_M]):
         return True
 
     def uses(self, name: str) -> bool:
+        if key_names.is_type_marker(name):
+            return False
         if (is_used := self._used.get(name)) is None:
             is_used = self.declares(name) or (  # an unknown name is used in order to be rejected
                 not self._ignores_unknown and key_tree.subschema(self._schema, name.split("/")) is False
@@ -126,9 +130,10 @@ class Model(Generic[_M]):
             self._used[name] = is_used
         return is_used
 
-    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:  # noqa: ARG002 the model gives a secret its type
+    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:
         """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""
         faults: list[reasons.Fault] = []
+        self._secret_names = secret_names
         try:
             for document in self._readings(texts):
                 if self._ignores_unknown:
@@ -157,10 +162,16 @@ class Model(Generic[_M]):
 
     def _readings(self, texts: Mapping[str, str]) -> Iterator[dict[str, Any]]:
         """Yield the readings of the keys, with the secrets that belong within a JSON value."""
-        texts = key_tree.drop_placeholders(texts)
+        recorded, texts = key_types.Types(texts), key_tree.drop_placeholders(texts)
         inner = {name: texts[name] for name in texts if self._gets_secrets and key_tree.folders([name]) & texts.keys()}
         outer = {name: text for name, text in texts.items() if name not in inner}
-        for document in key_shapes.readings(outer, self._shape, self._schema):
+        for reading in key_shapes.readings(outer, self._shape, self._schema):
+            document = recorded.arrange(reading)
+            for name, text, shape in list(_find_texts(document, self._shape)) if recorded else ():
+                is_key = outer.get(name) == text and name not in self._secret_names
+                if is_key and shape.is_untyped and recorded.codes(name, text):
+                    *parents, last = name.split("/")
+                    functools.reduce(dict.__getitem__, parents, document)[last] = recorded.decode(name, text)
             for name, text in inner.items():
                 _insert(document, self._shape, name, text)
             yield document
@@ -185,8 +196,9 @@ class Model(Generic[_M]):
         last, self._last_reading = self._last_reading, None
         document = last[1] if last is not None and last[0] is texts else next(self._readings(texts))
         stored = [one for one in _find_texts(document, self._shape) if one[0] in texts and not one[2].is_secret]
-        loose = [(name, text) for name, text, shape in stored if shape.is_untyped]
-        untyped = [name for name, text in loose if key_tree.decode_as(text, _JSON_TYPES, set()) != text]
+        loose, recorded = {name: text for name, text, shape in stored if shape.is_untyped}, key_types.Types(texts)
+        unrecorded = (name for name, text in loose.items() if not recorded.codes(name, text))
+        untyped = [name for name in unrecorded if key_types.classify(loose[name]) != key_types.STRING]
         null = [name for name, text, shape in stored if shape.types == {"string"} and text.strip() in _NULLS]
         lost = list(model_fields.lost_defaults(settings, document)) if dict in map(type, document.values()) else []
         found = {
@@ -196,7 +208,7 @@ class Model(Generic[_M]):
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
         listed = [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
-        return [*self._library.warnings, *self._notes, *listed]
+        return [*self._library.warnings, *self._notes, *listed, *recorded.describe_misfits(loose)]
 
 
 def _is_flat(document: Mapping[str, Any]) -> bool:

@@ -16,7 +16,7 @@ import msgspec
 
 from tiercast import errors, items, operations, transactions, transport, watches
 from tiercast.api import kept_values, kv, readers, secrets
-from tiercast.common import key_names, limits, wording
+from tiercast.common import key_names, key_types, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket
 from tiercast.connection.portable import agent, exceptions, runtimes
 from tiercast.settings import cache_file, reports
@@ -68,6 +68,13 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The revisions at which running staged changes have written the folder."""
     revisions: dict[str, int] = {}
     """With `staged`, when each key was last written, or 0 for a time before these changes. It may have deleted keys."""
+    counts_markers: bool = False
+    """Whether the keys come from a server that takes the markers of types for ordinary keys."""
+
+    @property
+    def key_count(self) -> int:
+        """The number of keys, as the server counts them."""
+        return key_types.count_keys(self.keys, with_markers=self.counts_markers)
 
     @property
     def texts(self) -> Texts:
@@ -111,7 +118,9 @@ class Store:
         self.on_overrides: Callable[[int], None] | None = self._warn_of_base
         """Is called once, with the number of sites, when a read finds that sites have their own values. If it
         raises an error, the read fails, and the next one calls it again."""
-        self._known = Secrets()
+        self.implied_markers: list[str] = []
+        """The markers with the types of the current schemas, which are added to every read."""
+        self._known, self._counts_markers = Secrets(), False
         self._checked: tuple[Texts, float] = {}, -math.inf
         """The keys at the last check of the secrets, and its time."""
 
@@ -135,7 +144,8 @@ class Store:
         if found.overriding_sites and (notify := self.on_overrides):
             notify(found.overriding_sites)
             self.on_overrides = None
-        events = [kv.Event(type="put", item=item) for item in found.items]
+        self._counts_markers = any(key_names.is_type_marker(item.key) for item in found.items)
+        events = [kv.Event(type="put", item=item) for item in (*found.items, *(found.types or ()))]
         return await self._advance(
             api, _EMPTY, operations.Changes(found.revision, tuple(events), staged=found.staged or ())
         )
@@ -144,8 +154,10 @@ class Store:
         """Return the keys from before a write, with the secrets of the last read."""
         wanted = {"key": self.prefix, "prefix": True}
         found = await key_requests.read_all(self._get_api().on(runtime).once().read, wanted, revision - 1)
-        keys = _apply(self.prefix, {}, (kv.Event(type="put", item=item) for item in found.items))
-        return Snapshot(keys, found.revision, self._known)
+        events = (kv.Event(type="put", item=item) for item in (*found.items, *(found.types or ())))
+        return Snapshot(
+            _apply(self.prefix, dict.fromkeys(self.implied_markers, ""), events), found.revision, self._known
+        )
 
     def ask_for_turn(self, ack: readers.Ack) -> readers.Acked:
         return reports.post_ack(self._get_api(), ack)
@@ -155,7 +167,7 @@ class Store:
         query = {"prefix": self.prefix, "replica_set": replica_set, **reports.identify(program)}
         ask = api_client.post(f"{key_requests.KV}/kept", msgspec.json.encode(query), "")
         found = (await self._get_api().on(runtime).once().send(ask)).as_(kept_values.Kept)
-        return _to_snapshot(self.prefix, found, self._known)
+        return _to_snapshot(self.prefix, found, self._known, self.implied_markers)
 
     async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:
         return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
@@ -169,17 +181,19 @@ class Store:
             while True:
                 if (changes := runtimes.run(watch.advance(api, wait_s))) is None:
                     reporter.repeat()
-                elif changes.events or changes.reset:
+                elif changes.events or changes.types or changes.reset:
                     yield (snapshot := runtimes.run(self._advance(api, _EMPTY if changes.reset else snapshot, changes)))
                 elif self.has_secrets:
                     same = operations.Changes(snapshot.revision, (), staged=snapshot.staged)
                     yield (snapshot := runtimes.run(self._advance(api, snapshot, same)))
 
     async def _advance(self, api: transport.Transport, old: Snapshot, changes: operations.Changes) -> Snapshot:
-        new = await self._add_secrets(api, _apply(self.prefix, old.keys, changes.events), changes.revision)
+        events = (*changes.events, *changes.types)
+        keys = _apply(self.prefix, old.keys or dict.fromkeys(self.implied_markers, ""), events)
+        new = await self._add_secrets(api, keys, changes.revision)
         if not changes.staged:
             return new
-        written = {one.item.name.removeprefix(self.prefix): one.item.mod_revision for one in changes.events}
+        written = {one.item.name.removeprefix(self.prefix): one.item.mod_revision for one in events}
         revisions = dict.fromkeys(old.keys, 0) | old.revisions | written
         return msgspec.structs.replace(new, staged=changes.staged, revisions=revisions)
 
@@ -205,7 +219,7 @@ class Store:
                 removed = tuple(name.removeprefix(prefix) for name in found.removed)
             self._known = Secrets(texts, withheld, prefix, found.state, versions, removed=removed)
             self._checked = keys, time.monotonic()
-        return Snapshot(keys, revision, self._known)
+        return Snapshot(keys, revision, self._known, counts_markers=self._counts_markers)
 
 
 class Published:
@@ -256,7 +270,9 @@ class Published:
         await watch.send({"watch": "keys", "key": self.prefix, "prefix": True})
         found = items.name_batch_keys(msgspec.json.decode(await watch.line(), type=kv.LocalChanges))
         is_stale = await self._check_whole(runtime)  # the published prefixes may have changed since the first check
-        return Snapshot(_apply(self.prefix, {}, found.events), found.revision, is_stale=is_stale)
+        counts_markers = any(key_names.is_type_marker(event.item.key) for event in found.events)
+        keys = _apply(self.prefix, {}, (*found.events, *(found.types or ())))
+        return Snapshot(keys, found.revision, is_stale=is_stale, counts_markers=counts_markers)
 
     async def _check_whole(self, runtime: runtimes.Runtime) -> bool:
         """Raise an error unless the program gets the whole folder, and return whether the server's copy is stale.
@@ -296,8 +312,9 @@ def _absolute_folder(prefix: str) -> str:
     return key_names.absolute(prefix.removesuffix("/") + "/")
 
 
-def _to_snapshot(prefix: str, kept: kept_values.Kept, known: Secrets) -> Snapshot | None:
-    keys = _apply(prefix, {}, (kv.Event(type="put", item=items.with_name(item)) for item in kept.items))
+def _to_snapshot(prefix: str, kept: kept_values.Kept, known: Secrets, markers: Iterable[str] = ()) -> Snapshot | None:
+    events = (kv.Event(type="put", item=items.with_name(item)) for item in kept.items)
+    keys = _apply(prefix, dict.fromkeys(markers, ""), events)
     return Snapshot(keys, kept.revision, known) if kept.revision else None
 
 

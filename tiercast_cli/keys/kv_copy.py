@@ -21,7 +21,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv as api_kv
-from tiercast.common import decoding, key_names, limits, redaction, wording
+from tiercast.common import decoding, key_names, key_types, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
@@ -34,6 +34,9 @@ NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
 AWAITED: Final = 100  # folders that an import waits for one by one
 AREA: Final = b"/kv/"  # the prefix of relative keys
+TYPED_BYTES: Final = 256 * 1024  # of values that leave room for the markers of their types in one transaction
+
+_Write = tuple[bytes, int, bytes | None]
 
 
 class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -80,11 +83,14 @@ def export(
     folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
     for folder in folders:
         console.raw(key_lines.format_folder(folder))
-    count = leased = 0
+    count, leased, markers = 0, 0, set[bytes]()
     for page in pages:
         lasting = [item for item in page.items if not item.lease]
         count, leased = count + len(lasting), leased + len(page.items) - len(lasting)
         console.raw(key_lines.format_items(lasting))
+        markers.update(map(key_requests.key_bytes, page.types or ()))
+    for marker in sorted(markers):
+        console.raw(key_lines.format_line(marker, b""))
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
@@ -139,6 +145,9 @@ def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | N
     code = exits.Exit.INVALID if dump.has_invalid_keys else exits.Exit.OK
     usage = kv_requests.read_usage(console)
     pairs = _without_server_keys(console, dump.values, usage)
+    markers = [key for key in pairs if key_names.is_type_marker(key)]
+    pairs = {key: value for key, value in pairs.items() if not key_names.is_type_marker(key)}
+    retyping = _compare_markers(console, markers) if usage.hides_types else []
     different = _compare_with_store(console, pairs, usage.txn_conditions)
     values = {one.key: one.value for one in different}
     folders = list(filter(None, (kv_folder_copy.compare(console, one, values) for one in dump.folders.values())))
@@ -150,17 +159,18 @@ def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | N
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
     for line in _describe(dump, changed, folders):
         console.message(line)
+    if retyping and (same or any(found for _, found, _ in retyping)):
+        console.message("the types and the order of the file replace the stored ones")
     if dry_run:
         return code
     question = "overwrite these keys?" if not folders else "write these changes?"
     if (changed or any(one.stored for one in folders)) and not yes and not console.confirmed(question):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    followed = _write_all(
-        console, [one for one in (*fresh, *changed) if one.key not in last], held, usage.txn_conditions
-    )
+    ordinary = [one for one in (*fresh, *changed) if one.key not in last]
+    followed = _write_all(console, ordinary, held, usage.txn_conditions, retyping)
     summary = [f"{key_lines.describe_count(len(different), len(folders))} written"]
-    if skipped := dump.skipped + len(dump.values) - len(pairs):
+    if skipped := dump.skipped + len(dump.values) - len(pairs) - len(markers):
         summary.append(f"{skipped} skipped")
     if dump.warnings:
         summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
@@ -329,6 +339,17 @@ def _compare_with_store(console: session.Session, values: Mapping[bytes, bytes],
     return [ImportEntry(key, value, revision) for key, value, revision in found if revision is not None]
 
 
+def _compare_markers(console: session.Session, markers: Sequence[bytes]) -> list[_Write]:
+    """Return the writes that replace the markers of each folder for which the file has any."""
+    stored: dict[bytes, int] = {}
+    for folder in {key_types.folder_of(key.decode(errors="replace")) for key in markers}:
+        found = key_requests.read_all_blocking(
+            console.client(), {"key": folder + key_names.TYPE_MARKER, "prefix": True}
+        )
+        stored |= {key_requests.key_bytes(item): item.mod_revision for item in found.types or ()}
+    return [(key, stored.get(key, 0), None if key in stored else b"") for key in sorted(stored.keys() ^ set(markers))]
+
+
 def _read_prefix(console: session.Session, values: Mapping[bytes, bytes]) -> Generator[api_kv.Item, None, bytes | None]:
     """Yield the file's keys from a read of their common prefix, which is much quicker than reading each key. Give up if
     the prefix has many other keys or the token may not read it, and then return the last key that was read.
@@ -371,6 +392,7 @@ def _write_all(
     pairs: Sequence[ImportEntry],
     folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
     at_once: int,
+    retyping: list[_Write],
 ) -> list[bytes]:
     """Write the keys in batches, and then each folder with its last keys. Return the keys and folders on which servers
     or programs may depend. If a write fails, say how many keys are known to be written, and raise its error. Raises
@@ -380,9 +402,15 @@ def _write_all(
     total = len(pairs) + sum(len(keys) for _, keys in folders)
     written, values = 0, {pair.key: pair.value for pair in pairs}
     try:
+        while retyping and (not pairs or len(retyping) > at_once or sum(map(len, values.values())) > TYPED_BYTES):
+            _write(console, (), retyping[:at_once])
+            retyping = retyping[at_once:]
         for batch in kv_requests.batches(values, values, at_once):
             console.transient(f"{written:,} of {wording.count(total, 'key')} written")
-            if _write(console, pairs[written : written + len(batch)]).is_followed is not False:
+            if (
+                _write(console, pairs[written : written + len(batch)], () if written else retyping).is_followed
+                is not False
+            ):
                 followed += batch
             written += len(batch)
         for folder, keys in folders:
@@ -394,8 +422,8 @@ def _write_all(
     return followed
 
 
-def _write(console: session.Session, batch: Sequence[ImportEntry]) -> api_kv.Done:
-    done = kv_requests.write_if_unchanged(console, [(pair.key, pair.found, pair.value) for pair in batch])
+def _write(console: session.Session, batch: Sequence[ImportEntry], retyping: Sequence[_Write]) -> api_kv.Done:
+    done = kv_requests.write_if_unchanged(console, [*((pair.key, pair.found, pair.value) for pair in batch), *retyping])
     if not done.succeeded:
         raise errors.ConflictError(
             "another client changed a key during the import",

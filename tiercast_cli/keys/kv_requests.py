@@ -62,9 +62,11 @@ def write_if_unchanged(
     console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]], **fields: object
 ) -> api_kv.Done:
     """Run one transaction. Each write has a key, the revision that the key must still have, and the new value or None
-    for a deletion. Those `fields` that are not None are added to the request.
+    for a deletion. Those `fields` that are not None are added to the request. The markers of types come last, and
+    have a condition only as far as there is room.
     """
     compare = [{"key": key, "target": "mod", "number": revision} for key, revision, _value in writes]
+    del compare[max(limits.KV_TXN_CONDITIONS, sum(not key_names.is_type_marker(key) for key, _, _ in writes)) :]
     success = [
         {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
         for key, _revision, value in writes

@@ -25,7 +25,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from tiercast.common import backoff, limits
+from tiercast.common import backoff, key_names, limits
 
 SETTLE_S = 0.5  # after a change that closely follows another, so that the puts of one script cause one restart
 FIRST_SETTLE_S = 0.03  # after a single change; the next put of a program arrives sooner
@@ -405,4 +405,8 @@ def _takes_back(newer: Values, changed: Values | None, good: Values | None) -> b
     if changed is None or good is None:
         return False
     states = ((good.variables, changed.variables, newer.variables), (good.keys, changed.keys, newer.keys))
-    return any(new.get(name) == old.get(name) != own.get(name) for old, own, new in states for name in {*old, *own})
+    return any(
+        new.get(name) == old.get(name) != own.get(name) and not key_names.is_type_marker(name)
+        for old, own, new in states
+        for name in {*old, *own}
+    )

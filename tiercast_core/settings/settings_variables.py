@@ -6,17 +6,15 @@ Invariant: whoever writes the keys cannot set one of `_RUNS_CODE`.
 import abc
 import json
 import re
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping
 
 import msgspec
 
 from tiercast import errors
-from tiercast.common import key_names, key_shapes, key_tree, wording
+from tiercast.common import key_names, key_tree, key_types, wording
 
 VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
 TOTAL_BYTES = 1024 * 1024  # half of what Linux usually allows for the arguments and the environment
-_EXACT_INTEGER = 2**53  # JavaScript rounds a larger one
-_JSON_TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _RUNS_CODE = re.compile(
@@ -31,10 +29,10 @@ _RUNS_CODE = re.compile(
 class Converter(abc.ABC):
     """A `live.Converter` from keys to environment variables."""
 
-    def uses(self, name: str) -> bool:  # noqa: ARG002 the protocol's parameter
-        return True
+    def uses(self, name: str) -> bool:
+        return not key_names.is_type_marker(name)
 
-    def declares(self, name: str) -> bool:  # noqa: ARG002 as above
+    def declares(self, name: str) -> bool:  # noqa: ARG002 the protocol's parameter
         """Only the program knows which variables it needs."""
         return False
 
@@ -53,15 +51,13 @@ class Converter(abc.ABC):
 
 
 class Variables(Converter):
-    """Gives each key a variable of its own."""
+    """Gives each key a variable of its own, unless the key is null."""
 
     def __init__(self, name_prefix: str, separator: str = "_") -> None:
         self._name_prefix, self._separator = name_prefix, separator
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 the protocol's parameter
-        nulls = wording.listing(key for key in sorted(texts) if texts[key] == "null")
-        how = 'the text null, which pydantic-settings reads with env_parse_none_str="null"'
-        found = [f"a variable cannot be null, so these keys are passed as {how}: {nulls}"] if nulls else []
+        found, texts = [], key_tree.drop_placeholders(texts)
         if foreign := wording.listing(key for key in sorted(texts) if not key.isascii()):
             found.append(f"the variables of these keys have _ in place of each character outside ASCII: {foreign}")
         return found + [
@@ -73,11 +69,15 @@ class Variables(Converter):
     def _to_name(self, key: str) -> str:
         return self._separator.join(_to_parts(key))
 
-    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:  # noqa: ARG002 as above
+    def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:
         for error in self.find_errors(texts):
             raise error
-        kept = sorted(key_tree.drop_placeholders(texts).items())
-        return {self._name_prefix + self._to_name(key): text for key, text in kept}
+        types, kept = key_types.Types(texts), sorted(key_tree.drop_placeholders(texts).items())
+        return {
+            self._name_prefix + self._to_name(key): text
+            for key, text in kept
+            if key in secret_names or types.type_of(key, text) != key_types.NULL
+        }
 
     def find_errors(self, texts: Mapping[str, str]) -> Iterator[errors.UsageError]:
         keys, total_bytes = dict[str, str](), 0
@@ -102,53 +102,34 @@ class Variables(Converter):
 
 
 class JsonVariable(Converter):
-    """Passes the folder as one nested object. The types follow from the texts, because a server has no schemas."""
+    """Passes the folder as one nested object, with the types and the order of its files."""
 
-    def __init__(self, prefix: str, name: str) -> None:
+    def __init__(self, name: str) -> None:
         """Raises `UsageError` if the folder's writers must not control a variable with this name."""
         if not _NAME.fullmatch(name):
             raise errors.UsageError(f"invalid name for a variable: {name[:80]!r}", hint="use letters, digits and _")
         if _RUNS_CODE.fullmatch(name):
             raise errors.UsageError(f"the settings must not be passed in {name}, which can run other code")
-        self._prefix, self._name = key_names.absolute(prefix).removesuffix("/") + "/", name
-        self.shapes: Sequence[tuple[str, key_shapes.Shape]] = ()
-        """The known schemas with their absolute prefixes. They affect only the warnings."""
+        self._name = name
         self._secret_names: Container[str] = ()
 
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:
         kept, self._secret_names = key_tree.drop_placeholders(texts).items(), secret_names
-        # A list keeps its own text, in which a number may have more digits than a float.
-        values = {key: text if key in secret_names or _decode(text) is text else _to_json(text) for key, text in kept}
+        types = key_types.Types(texts)
+        values = {key: text if key in secret_names else types.to_json(key, text) for key, text in kept}
         if not values:
             raise _no_keys()
-        whole = msgspec.json.encode(key_tree.nest(values)).decode()
+        whole = msgspec.json.encode(types.arrange(key_tree.nest(values))).decode()
         whole = _NOT_ASCII.sub(lambda match: json.dumps(match[0])[1:-1], whole)  # no locale can damage an escape
         if (size_bytes := len(f"{self._name}={whole}")) > VARIABLE_BYTES:
             raise _too_large("the folder's JSON", size_bytes)
         return {self._name: whole}
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 the protocol's parameter
-        keys = (key for key in sorted(texts) if key not in self._secret_names)
-        differing = wording.listing(key for key in keys if self._differs_from_schema(key, texts[key]))
-        why = "because the text of a value decides its type"
-        return [f"these keys have another type in {self._name} than in the schema, {why}: {differing}"] * bool(
-            differing
+        kept = key_tree.drop_placeholders(texts).items()
+        return key_types.Types(texts).describe_misfits(
+            {key: text for key, text in kept if key not in self._secret_names}
         )
-
-    def _differs_from_schema(self, key: str, text: str) -> bool:
-        name = self._prefix + key
-        shapes = (shape.at(name.removeprefix(at).split("/")) for at, shape in self.shapes if name.startswith(at))
-        return any(not one.is_untyped and one.decode(text) != _decode(text) for one in shapes)
-
-
-def _decode(text: str) -> object:
-    """Return the JSON value that a text stands for, or the text itself if a program could not read that unchanged."""
-    value = key_tree.decode_as(text, _JSON_TYPES, frozenset())
-    return text if isinstance(value, int) and abs(value) > _EXACT_INTEGER else value
-
-
-def _to_json(text: str) -> msgspec.Raw:
-    return msgspec.Raw(key_tree.YAML_WORDS.get(text, text))
 
 
 def _too_large(subject: str, size_bytes: int) -> errors.UsageError:
@@ -179,4 +160,4 @@ def choose_names(prefix: str, env_prefix: str | None = None, separator: str = "_
 
 def choose_for_role(folder: str, json_name: str | None) -> Converter:
     """Return the converter for the parameters `settings` and `settings_json`."""
-    return choose_names(folder) if json_name is None else JsonVariable(folder, json_name)
+    return choose_names(folder) if json_name is None else JsonVariable(json_name)

@@ -36,6 +36,8 @@ async def range_(call: service.Call) -> Any:
         current = 0 if access.space.replica is None else access.space.replica.revision
         page = await snapshot.scan(access, wanted, current, limit)
         revision = page.revision
+    if ranges.needs_all_keys((item.key for item in page.items), page.count - len(page.items)):
+        page = await snapshot.scan(access, wanted, request.revision if request.revision > 0 else revision)
     response = ranges.build_response(page.items, request, omitted=page.count - len(page.items))
     await service.fill_header(call.ctx, response.header, revision)
     return response

@@ -4,7 +4,7 @@ does no I/O.
 
 import bisect
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 import grpc
@@ -12,7 +12,7 @@ from aetcd.rpc import kv_pb2, rpc_pb2
 
 from coordinator.api.etcd import refusals, spans
 from coordinator.store import port
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 
 PAIR_BYTES: Final = 64  # the most that protobuf adds to a key and its value
 _ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
@@ -59,6 +59,11 @@ def scan_limit(request: Any) -> int:
     return 0 if filtered or not _in_key_order(request) else max(int(request.limit), 0)
 
 
+def needs_all_keys(read: Iterable[bytes], omitted: int) -> bool:
+    """Return whether hidden keys have used up a part of the limit, so that the response would be too short."""
+    return omitted > 0 and any(map(key_names.is_type_marker, read))
+
+
 def build_response(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> Any:
     """Build the response to a range request. `omitted` is the number of further keys in the range that were not
     read into `items`.
@@ -67,6 +72,7 @@ def build_response(items: Sequence[port.KeyValue], request: Any, omitted: int = 
     be too large and the request has a limit, the response is shortened and has `more` set. If the request has no
     limit, its client does not expect further pages, so this function raises `EtcdError` instead.
     """
+    items = [item for item in items if item.value or not key_names.is_type_marker(item.key)]
     count = len(items) + omitted
     if request.count_only:
         return rpc_pb2.RangeResponse(count=count)

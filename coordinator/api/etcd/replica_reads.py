@@ -21,7 +21,7 @@ from aetcd.rpc import rpc_pb2
 from coordinator.api.etcd import ranges, refusals, service, spans, watches
 from coordinator.store import commands, port
 from tiercast import errors
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 from tiercast_core.hop.keys import replica
 from tiercast_core.propagation.keys import grants, hash_tree, snapshot
 from tiercast_core.propagation.keys import history as key_history
@@ -95,6 +95,8 @@ class ReplicaReader:
             entries, omitted = self._entries_at_revision(wanted, current, request.revision), 0
         else:
             entries = self.copy.entries(positions[: ranges.scan_limit(request) or None])
+            if ranges.needs_all_keys((entry.key for entry in entries), len(positions) - len(entries)):
+                entries = self.copy.entries(positions)
             omitted = len(positions) - len(entries)
         response = ranges.build_response([_to_key_value(entry) for entry in entries], request, omitted)
         response.header.CopyFrom(self.header())
@@ -252,6 +254,7 @@ def _event_batches(
         if (
             new.revision >= watch.start
             and item.mod_revision >= since
+            and not key_names.is_type_marker(key)
             and watches.excluding_filter(event) not in watch.request.filters
         ):
             before = watch.seen.get(key) if watch.request.prev_kv else None

@@ -22,7 +22,7 @@ from coordinator.keys import operations
 from coordinator.request import context
 from coordinator.store import port
 from tiercast import errors
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 
 WHOLE_STREAM: Final = -1  # the id in answers about the whole stream
 PART_BYTES: Final = 2 * 1024 * 1024  # with one more transaction of at most 1.5 MiB it is still below 4 MiB
@@ -259,7 +259,9 @@ class _Watches:
         for count, event in enumerate(batch.events, 1):
             if followed.span.has(event.item.key):
                 followed.quiet_since = event.item.mod_revision + 1
-                if excluding_filter(event) not in followed.request.filters:
+                if excluding_filter(event) not in followed.request.filters and not key_names.is_type_marker(
+                    event.item.key
+                ):
                     changes.append(Change(event))
             if not count % limits.KV_EVENTS_PER_TURN:
                 await anyio.sleep(limits.KV_TURN_PAUSE_S)

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 
 from coordinator.keyspace.sites import edits, evaluation, losses, resolution
 from tiercast.api import kv, site_values
-from tiercast.common import wording
+from tiercast.common import key_names, wording
 from tiercast_core import names
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.propagation.keys import site_table
@@ -52,7 +52,9 @@ def describe(outcome: evaluation.Outcome, authors: edits.Authors) -> site_values
         prefix=folder.decode(),
         sections=tuple(site_values.SectionChange(selector=one, action=action) for one, action in changed.items()),
         changes=(*value_changes(outcome, authors), *_waiting_changes(outcome, waiting, authors)),
-        overridden={_text(folder + name): count for name, count in counts if count},
+        overridden={
+            _text(folder + name): count for name, count in counts if count and not key_names.is_type_marker(name)
+        },
         unmatched=tuple(required),
         newly_unmatched=tuple(one for one in required if one not in stored or stored[one].optional),
         invalid=invalid_sites(outcome),
@@ -70,7 +72,7 @@ def value_changes(outcome: evaluation.Outcome, authors: edits.Authors | None = N
     for sites, assignment, _ in outcome.groups:
         own = assignment.overrides()
         old, new = resolution.overrides_of(outcome.table, assignment.earlier).over(before), own.over(after)
-        for name in {name for name, _ in old.items() ^ new.items()}:
+        for name in {name for name, _ in old.items() ^ new.items() if not key_names.is_type_marker(name)}:
             if (old.get(name), new.get(name)) != (before.values.get(name), after.values.get(name)):
                 is_inherited = name in new and name not in own.values
                 author = _find_author(authors, assignment, name) if authors else ""

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from coordinator.keyspace.sites import evaluation, sections
 from tiercast.api import site_values
+from tiercast.common import key_names
 from tiercast_core import names
 
 NAMED: Final = 20  # entries of one loss
@@ -76,6 +77,8 @@ def _nest(items: Iterable[tuple[str, bytes]]) -> _Folder:
     """A folder wins over a key of the same name, which only stands for it."""
     root: _Folder = {}
     for name, value in items:
+        if key_names.is_type_marker(name):
+            continue
         *parents, last = name.split("/")
         folder = root
         for parent in parents:

@@ -13,7 +13,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import site_values
-from tiercast.common import key_tree, limits, wording
+from tiercast.common import key_names, key_tree, limits, wording
 from tiercast_core import names
 from tiercast_core.document import model, published_keys
 from tiercast_core.propagation.keys import hash_tree, site_table
@@ -267,7 +267,7 @@ class _Merge:
 
     def _has_keys(self, folder: bytes) -> bool:
         inherited = (name for name in self._base.below.get(folder, ()) if not site_table.is_removed(name, self.removed))
-        return bool(self._below.get(folder)) or any(inherited)
+        return bool(self._below.get(folder)) or not all(map(key_names.is_type_marker, inherited))
 
     def _remove(self, name: bytes, selector: str) -> None:
         for own in (name, *self._below.get(name, ())):

@@ -11,6 +11,7 @@ import msgspec
 from coordinator.keyspace.sites import sections
 from coordinator.keyspace.stages import record
 from tiercast.api import site_values
+from tiercast.common import key_names, key_types
 
 _SECTION, _VALUE, _REMOVED = range(3)
 _PRESENT: Final = "present"
@@ -35,8 +36,10 @@ def invert(stored: record.Record, present: Present) -> tuple[record.FolderPatch,
     """Return what to write, and the names of the parts that stay because of later writes."""
     old, new = stored.old, stored.new
     kept = {name for name, value in new.values.items() if name in present.written or present.values.get(name) != value}
+    retyped = {_folder_of(name) for name in present.written if key_names.is_type_marker(name)}
+    kept.update(name for name in new.values if key_names.is_type_marker(name) and _folder_of(name) in retyped)
     values = {name: value for name, value in old.values.items() if name not in kept}
-    names = [name.decode(errors="backslashreplace") for name in sorted(kept)]
+    names = [name.decode(errors="backslashreplace") for name in sorted(kept) if not key_names.is_type_marker(name)]
     schema = old.schema if present.schema == new.schema else None
     if schema is None and new.schema is not None:
         names.append("the schema")
@@ -45,6 +48,10 @@ def invert(stored: record.Record, present: Present) -> tuple[record.FolderPatch,
         text, selectors = _invert_sections(old.sections, new.sections, present.sections)
         names += (f"the section {one}" for one in selectors)
     return record.FolderPatch(values, schema, text), names
+
+
+def _folder_of(marker: bytes) -> str:
+    return key_types.folder_of(marker.decode(errors="replace"))
 
 
 def _invert_sections(old_text: bytes, new_text: bytes, later_texts: Sequence[bytes]) -> tuple[bytes, list[str]]:
@@ -101,7 +108,8 @@ def describe(stored: record.Record) -> tuple[site_values.ValueChange, ...]:
     def decode(value: bytes | None) -> str | None:
         return None if value is None else value.decode(errors="backslashreplace")
 
-    rows = [("", decode(name), decode(stored.old.values[name]), decode(one)) for name, one in stored.new.values.items()]
+    values = ((name, one) for name, one in stored.new.values.items() if not key_names.is_type_marker(name))
+    rows = [("", decode(name), decode(stored.old.values[name]), decode(one)) for name, one in values]
     old, new = split(stored.old.sections or b""), split(stored.new.sections or b"")
     changed = sorted({part for part, _ in old.items() ^ new.items() if part[1] == _VALUE})
     rows += ((part[0], part[2], old.get(part), new.get(part)) for part in changed)

@@ -27,7 +27,7 @@ from nodeagent.roles.programs import program, readiness, settings_feed
 from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
-from tiercast.common import limits, redaction, wording
+from tiercast.common import key_types, limits, redaction, wording
 from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
@@ -105,7 +105,8 @@ async def check_folder(target: program.Program) -> None:
 
 
 def _describe_invalid(snapshot: settings_feed.Snapshot) -> str:
-    return "a key cannot be a variable (see `tiercast kv readers`)" if snapshot.keys else "the folder has no keys"
+    has_keys = key_types.count_keys(snapshot.keys, with_markers=False)
+    return "a key cannot be a variable (see `tiercast kv readers`)" if has_keys else "the folder has no keys"
 
 
 class RoleSettings:
@@ -408,7 +409,7 @@ class RoleSettings:
         return msgspec.structs.replace(
             ack,
             revision=used.revision if used else 0,
-            keys=len((latest if reason else used or latest).keys),
+            keys=key_types.count_keys((latest if reason else used or latest).keys, with_markers=latest.counts_markers),
             rejected=latest.revision if reason else 0,
             reason=_fit(reason or fallback.suspicion),
             postponed="" if reason else _fit(self._turns.postponed or self._postponed),

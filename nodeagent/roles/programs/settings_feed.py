@@ -28,6 +28,8 @@ class Snapshot(NamedTuple):
 
     keys: dict[str, str | None]
     revision: int
+    counts_markers: bool = False
+    """Whether the agent takes the markers of types for ordinary keys."""
 
 
 class _Runtime:
@@ -60,7 +62,8 @@ class Feed:
         await self._ask({"get": "keys", "key": self.prefix}, agent.RESPONSE_S)
         found = msgspec.json.decode(line, type=kv.LocalKeys)
         items = (item for item in found.items if not key_names.is_named_after_lease(item.name, item.lease))
-        return Snapshot({item.name.removeprefix(self.prefix): _decode(item.data) for item in items}, found.revision)
+        keys = {item.name.removeprefix(self.prefix): _decode(item.data) for item in (*items, *(found.types or ()))}
+        return Snapshot(keys, found.revision, any(key_names.is_type_marker(item.key) for item in found.items))
 
     async def follow(self, on_result: Callable[[Snapshot | errors.TiercastError], None]) -> None:
         """Pass on the folder at once and after each change, or why it is not available, until cancelled."""

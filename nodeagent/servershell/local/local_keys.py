@@ -82,11 +82,13 @@ class Reader:
             )
         keys, allowed = self._copy.keys(self._copy.index_range(*selection.bounds)), selection.allowed()
         items = await _build_without_blocking(len(keys), lambda: tuple(map(to_item, _entries(current, keys, allowed))))
+        markers = tuple(item for item in items if key_names.is_type_marker(item.key))
         return kv.LocalKeys(
             generation=current.generation,
             revision=current.revision,
             age_s=self._age_s(current),
-            items=items,
+            items=tuple(item for item in items if not key_names.is_type_marker(item.key)) if markers else items,
+            types=markers or msgspec.UNSET,
             is_development=settings.is_development_server() or msgspec.UNSET,
         )
 
@@ -161,11 +163,13 @@ class Reader:
         return round(current.age_s(self._copy.clock.monotonic()), 3)
 
     def _changes(self, current: snapshot.Snapshot, events: tuple[kv.Event, ...], *, reset: bool) -> kv.LocalChanges:
+        markers = tuple(event for event in events if key_names.is_type_marker(event.item.key))
         return kv.LocalChanges(
             generation=current.generation,
             revision=current.revision,
             age_s=self._age_s(current),
-            events=events,
+            events=tuple(one for one in events if not key_names.is_type_marker(one.item.key)) if markers else events,
+            types=markers or msgspec.UNSET,
             reset=reset,
         )
 

@@ -47,7 +47,7 @@ def test_a_removed_secret_leaves_the_variable(system, monkeypatch):
         client.put("till/tax", "19")
         source, converter = (
             sources.Store(lambda: client._api, "till/", "till/"),
-            settings_variables.JsonVariable("till/", "A"),
+            settings_variables.JsonVariable("A"),
         )
         with deferred.DeferredSettings(source, converter, None, "till") as settings:
             runtimes.run(settings.begin(runtimes.BLOCKING))

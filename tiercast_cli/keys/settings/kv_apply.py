@@ -12,7 +12,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import decoding, key_names, key_tree, limits, redaction, wording
+from tiercast.common import decoding, key_names, key_tree, key_types, limits, redaction, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import options, session
 from tiercast_cli.console.output import findings
@@ -26,6 +26,7 @@ from tiercast_cli.keys.settings import (
     kv_schema_file,
     kv_schemas,
     kv_sites_file,
+    kv_types,
     sections_size,
     settings_formats,
 )
@@ -175,9 +176,10 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     plan.notes += [f"note: {wording.escape_line_breaks(one)}" for one in given.layers.notes]
     if given.has_env_file and not wanted.texts.keys() <= texts.keys():
         plan.notes.append(_advise_on_env_file(folder))
-    if given.sites is not None:
-        _add_sections(console, plan, given.sites, wanted.texts, usage)
-    desired = {(folder + name).encode(): text.encode() for name, text in wanted.texts.items()}
+    sections = None if given.sites is None else _add_sections(console, plan, given.sites, wanted.texts, usage)
+    nested = (name for name, codes in wanted.codes.items() if not codes.startswith(key_types.STRING))
+    same = {name: texts[name] for name in nested if kv_file.is_same_json(texts.get(name, ""), wanted.texts[name])}
+    desired = {(folder + name).encode(): text.encode() for name, text in (wanted.texts | same).items()}
     _check_names(folder, desired, usage)
     changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
@@ -201,6 +203,13 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
             console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
         )
     kv_mistakes.check_effects(console, plan)
+    if usage.hides_types:
+        schemas = kv_file.index_schemas(folder, plan.schemas.resulting.stored)
+        markers = kv_types.build_markers(stored, plan, wanted.codes, schemas, sections)
+        matcher = kv_changes.match_server_keys(usage)
+        kv_types.add_to_plan(
+            stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
+        )
     return plan
 
 
@@ -215,7 +224,7 @@ def _advise_on_env_file(folder: str) -> str:
 
 def _add_sections(
     console: session.Session, plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage
-) -> None:
+) -> list[kv_sites_file.Section]:
     folder, schemas = plan.prefix, plan.schemas.resulting
     if schemas.own_text(folder) is None and not plan.schemas.has_sections(folder):
         owner = schemas.find_owner(folder)
@@ -240,6 +249,7 @@ def _add_sections(
     plan.is_intended = functools.partial(kv_sites_file.is_overridden, sites, folder)
     places = {one.selector: str(one.position) for one in found.sections}
     plan.sections = kv_checks.NewSections(site_values.SectionsChange(prefix=folder, sections=sections), places)
+    return found.sections
 
 
 def _read_schemas(console: session.Session, folder: str, change: kv.SchemaChange | None) -> kv_schemas.Schemas:

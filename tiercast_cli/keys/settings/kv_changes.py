@@ -62,7 +62,7 @@ class KeyChange(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """The keys with an absolute prefix, all at one revision."""
+    """The keys with an absolute prefix, all at one revision. They include the markers of types."""
 
     prefix: str
     revision: int
@@ -92,6 +92,14 @@ class Plan:
     """Tells the losses that need no warning."""
     site_section: site_values.Section | None = None
     """If the command is about one site, its section before the change."""
+    retyped: list[str] = dataclasses.field(default_factory=list)
+    """Describes the changes of types and of order."""
+    hidden: list[KeyChange] = dataclasses.field(default_factory=list)
+    """The writes that store types and order."""
+
+    @property
+    def writes(self) -> list[KeyChange]:
+        return [*sorted(self.changes), *self.hidden]
 
     @property
     def section_changes(self) -> list[site_values.SectionChange]:
@@ -104,7 +112,7 @@ class Plan:
 
     @property
     def is_empty(self) -> bool:
-        return not self.changes and self.schemas.change is None and not self.section_changes
+        return not (self.changes or self.retyped) and self.schemas.change is None and not self.section_changes
 
     @property
     def old_schema(self) -> str | None:
@@ -174,7 +182,7 @@ review_options: Final = options.combine(
 
 def read_keys(console: session.Session, key: str, *, prefix: bool = True) -> Stored:
     found = key_requests.read_all_blocking(console.client(), {"key": key, "prefix": prefix})
-    items = {key_requests.key_bytes(item): item for item in found.items}
+    items = {key_requests.key_bytes(item): item for item in (*found.items, *(found.types or ()))}
     return Stored(key_names.absolute(key), found.revision, items, found.overriding_sites or 0)
 
 
@@ -374,7 +382,7 @@ def _check_size(changes: Sequence[KeyChange]) -> None:
 
 
 def _commit(console: session.Session, plan: Plan) -> kv.Done | None:
-    writes = [(change.key, change.revision, change.new) for change in sorted(plan.changes)]
+    writes = [(change.key, change.revision, change.new) for change in plan.writes]
     done = kv_requests.write_if_unchanged(
         console, writes, folder=plan.guard, schema=plan.schemas.change, sections=plan.sections_change
     )
@@ -384,7 +392,7 @@ def _commit(console: session.Session, plan: Plan) -> kv.Done | None:
 def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run: bool) -> staged_changes.Change | None:
     request = {
         "folder": plan.guard,
-        "writes": [{"key": one.key, "value": one.new, "revision": one.revision} for one in sorted(plan.changes)],
+        "writes": [{"key": one.key, "value": one.new, "revision": one.revision} for one in plan.writes],
         "encoding": "base64",
         "schema": plan.schemas.change,
         "sections": plan.sections_change,
@@ -456,7 +464,10 @@ def _count(changes: Sequence[KeyChange]) -> str:
 
 def _format_plan(plan: Plan) -> str:
     lines = [line for change in sorted(plan.changes) for line in _format_change(change, plan)]
-    summary = _count(plan.changes)
+    lines += plan.retyped
+    summary = _count(plan.changes) + f", and {wording.count(len(plan.retyped), 'change')} of type or order" * bool(
+        plan.retyped
+    )
     if (change := plan.schemas.change) is not None:
         action = _schema_action(plan.old_schema, change.text)
         added, removed = checking.changed_fields(
@@ -534,6 +545,8 @@ def _plan_to_json(plan: Plan) -> dict[str, Any]:
         old, new = (text and msgspec.json.decode(text) for text in (plan.old_schema, change.text))
         action = _schema_action(plan.old_schema, change.text)
         result["schema"] = {"action": action, "prefix": change.prefix, "old": old, "new": new}
+    if plan.retyped:
+        result["types"] = [line.removeprefix("~ ") for line in plan.retyped]
     if plan.effects:
         result["sites"] = plan.effects
     return result

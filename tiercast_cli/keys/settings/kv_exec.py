@@ -19,7 +19,7 @@ import msgspec
 
 from tiercast import errors, transport
 from tiercast.api import kv
-from tiercast.common import key_names, key_shapes, limits
+from tiercast.common import key_names, key_shapes, key_types, limits
 from tiercast.connection import key_requests
 from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
@@ -29,7 +29,7 @@ from tiercast_cli.keys.settings import base_reads, program_runs, program_turns, 
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
-SCHEMAS_S = 2.0  # they only give warnings, so they must not delay a start from the cache for long
+SCHEMAS_S = 2.0  # an apply has stored their types too, so they must not delay a start from the cache for long
 
 _restart_options = options.combine(
     click.option(
@@ -140,7 +140,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         source.starts_empty = secrets is not None and source.prefix == key_names.absolute(f"{secrets.rstrip('/')}/")
         source.on_overrides = None if wants_base else functools.partial(_check_base, console, source.prefix)
         if isinstance(variables, settings_variables.JsonVariable):
-            variables.shapes = _read_shapes(console, source.prefix)
+            source.implied_markers = key_types.imply_markers(source.prefix, _read_shapes(console, source.prefix))
         if restarts is not None and not given["together"]:
             turns = program_turns.Turns(console, api, given["turns"] or "", words)
             source.send_report = turns.send
@@ -188,7 +188,7 @@ def _choose_converter(
         return settings_variables.choose_names(prefix, env_prefix, separator)
     if env_prefix is not None or separator != "_":
         raise errors.UsageError("--env-json cannot be used with --env-prefix or --separator")
-    converter = settings_variables.JsonVariable(prefix, json_name)
+    converter = settings_variables.JsonVariable(json_name)
     if json_name in session.current().environment:
         hint = "unset the variable, and move its settings into the folder"
         raise errors.UsageError(f"{json_name} is already set, so the program would get none of the keys", hint=hint)

@@ -7,7 +7,7 @@ from typing import Final
 
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import key_tree, wording
+from tiercast.common import key_names, key_tree, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import exits, session
 from tiercast_cli.keys import kv_requests
@@ -26,7 +26,13 @@ def print_file(console: session.Session, prefix: str, form: str, site: str | Non
     elif site is not None:
         values = [one for one in kv_sites.read(console, folder, site).values if one.key.startswith(folder)]
         items = (kv_sites.to_item(one) for one in values if one.value is not None)
-        _print_keys(console, folder, form, {key_requests.key_bytes(one): one for one in items}, _list_sources(values))
+        markers = {
+            key: one
+            for key, one in kv_changes.read_keys(console, folder).items.items()
+            if key_names.is_type_marker(key)
+        }
+        own = {key_requests.key_bytes(one): one for one in items}
+        _print_keys(console, folder, form, own | markers, _list_sources(values))
     else:
         stored = kv_changes.read_keys(console, folder)
         _print_keys(console, folder, form, stored.items, site_text.describe_export(stored.overriding_sites))
@@ -40,9 +46,11 @@ def _print_keys(
     if binary := [key for key, item in stored.items() if item.encoding]:
         raise errors.RefusedError(f"these keys are not text: {kv_changes.list_keys(binary)}", hint=_USE_LINES)
     texts = key_tree.drop_placeholders({item.key.removeprefix(folder): item.value for item in stored.values()})
+    hidden = {item.key.removeprefix(folder): "" for key, item in stored.items() if key_names.is_type_marker(key)}
     with _refusing(_USE_LINES):
-        console.raw(kv_file.format_file(texts, form, folder, kv_schemas.read(console, folder).stored))
-    markers = [key for key, item in stored.items() if item.key.removeprefix(folder) not in texts]
+        console.raw(kv_file.format_file(texts | hidden, form, folder, kv_schemas.read(console, folder).stored))
+    known = texts | hidden
+    markers = [key for key, item in stored.items() if item.key.removeprefix(folder) not in known]
     notes += kv_changes.describe_keys(markers, "left out {} marking a folder")
     console.message("\n".join((*notes, f"exported {wording.count(len(texts), 'key')}")))
 

@@ -1,7 +1,7 @@
 """Reads and writes the files of `tiercast kv apply`. Does no I/O. Key names are relative to the folder.
 
-Invariant: a file that this module has written reads back as exactly the same keys, except that an owned folder has
-only one spelling of null.
+Invariant: a file that this module has written reads back as exactly the same keys, except for the spaces within
+a JSON value, and YAML's other spellings of `true`, `false` and `null`.
 """
 
 import itertools
@@ -14,7 +14,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import findings, kv
-from tiercast.common import key_tree, wording
+from tiercast.common import key_names, key_shapes, key_tree, key_types, wording
 from tiercast_cli.console.output import findings as findings_output
 from tiercast_cli.keys.settings import settings_formats, settings_keys, settings_size, spring_profiles
 from tiercast_core.document.key_schemas import checking
@@ -44,6 +44,8 @@ class Layers(NamedTuple):
 class Keys(NamedTuple):
     texts: dict[str, str]
     warnings: list[str]
+    codes: key_types.Entries
+    """The types of each key, in the order of the files."""
 
 
 class Tagged(NamedTuple):
@@ -142,7 +144,7 @@ def to_keys(
                 if name != "$schema" and index[""].shape.allows(name):
                     warnings.append(f"{node.position}: skipped this entry with `x-`, whose value breaks the schema")
     keys = _convert(layers._replace(root=layers.root._replace(value=kept)), index, stored)
-    return Keys(keys.texts, [*map(wording.escape_line_breaks, warnings), *keys.warnings])
+    return Keys(keys.texts, [*map(wording.escape_line_breaks, warnings), *keys.warnings], keys.codes)
 
 
 def _is_rejected(
@@ -192,14 +194,18 @@ def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema], stored
     conversion.mistakes |= layers.mistakes
     known = conversion.settle_mistakes(stored)
     raise_for(conversion.errors, layers, schemas)
-    return Keys(conversion.texts, [*known, *conversion.warnings])
+    return Keys(conversion.texts, [*known, *conversion.warnings], conversion.codes)
 
 
 def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: Iterable[kv.FolderSchema] = ()) -> str:
-    """Return the text of a `yaml` or `json` file for `to_keys`. Raises `ShapeError` if no file can hold the keys."""
+    """Return the text of a `yaml` or `json` file for `to_keys`. The keys include their markers of types. Raises
+    `ShapeError` if no file can hold the keys.
+    """
+    types = read_types(keys, folder, schemas := list(schemas))
+    keys = {name: text for name, text in keys.items() if not key_names.is_type_marker(name)}
     owned = index_schemas(folder, (one for one in schemas if one.owned))
     conversion = settings_keys.Conversion(owned)
-    text = format_document(spell(key_tree.nest(keys), conversion.root, conversion, form), form)
+    text = format_document(spell(types.arrange(key_tree.nest(keys)), conversion.root, conversion, form, types), form)
     try:
         found = _convert(read([("", text)]), owned, keys).texts
     except errors.TooLargeError:
@@ -210,10 +216,26 @@ def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: I
     return text
 
 
+def read_types(names: Iterable[str], folder: str, schemas: Iterable[kv.FolderSchema]) -> key_types.Types:
+    """Return the types that a folder's markers and its schemas give."""
+    shapes = ((one.prefix, key_shapes.Shape(msgspec.json.decode(one.text))) for one in schemas)
+    return key_types.Types((*names, *key_types.imply_markers(folder, shapes)))
+
+
+def is_same_json(stored: str, found: str | None) -> bool:
+    """A file keeps the spelling of the items in a list or a mapping, but not the spaces between them."""
+    is_nested = key_types.classify(stored) in {key_types.ARRAY, key_types.OBJECT}
+    return is_nested and found == msgspec.json.format(stored, indent=-1)
+
+
+def _is_same(stored: str, found: str | None) -> bool:
+    return found in {stored, key_tree.YAML_WORDS.get(stored, stored)} or is_same_json(stored, found)
+
+
 def check_unchanged(keys: Mapping[str, str], found: Mapping[str, str]) -> None:
     """Raise `ShapeError` unless the keys that were written have been read back."""
     for name, value in keys.items():
-        if found.get(name) not in {value, key_tree.YAML_WORDS.get(value, value)}:
+        if not _is_same(value, found.get(name)):
             raise key_tree.ShapeError(f"no file can hold the key {name!r} unchanged")
 
 
@@ -225,28 +247,38 @@ def format_document(document: Mapping[str, Any], form: str) -> str:
 
 
 def spell(
-    folder: Mapping[str, Any], place: settings_keys.Place, conversion: settings_keys.Conversion, form: str
+    folder: Mapping[str, Any],
+    place: settings_keys.Place,
+    conversion: settings_keys.Conversion,
+    form: str,
+    types: key_types.Types,
 ) -> dict[str, Any]:
     """Replace each text of a nested folder with its spelling in the file."""
     scalar = _json_value if form == "json" else _yaml_value
     siblings = {**place.base, **folder} if isinstance(place.base, dict) else folder
     return {
-        name: scalar(value, child) if isinstance(value := folder[name], str) else spell(value, child, conversion, form)
+        name: scalar(value, child, types)
+        if isinstance(value := folder[name], str)
+        else spell(value, child, conversion, form, types)
         for name, child in conversion.children(place, folder, siblings)
     }
 
 
-def _reads_back(file: str, text: str, place: settings_keys.Place) -> bool:
-    """Return whether a file with the single name `key` gives this text at a place."""
+def _reads_back(file: str, text: str, place: settings_keys.Place, *, is_text: bool) -> bool:
+    """Return whether a file with the single name `key` gives this text at a place, and as a text if it is one."""
     conversion = settings_keys.Conversion({})
     try:
         root = settings_formats.read("", file).root
     except (findings_output.InvalidError, errors.TooLargeError):
         return False
-    if root.value.keys() == {"key"}:
-        conversion.add(root.value["key"], place._replace(base=None))
-    return conversion.texts == {place.name: text} and not (
+    if root.value.keys() != {"key"} or settings_keys.is_plain_text(root.value["key"]) != is_text:
+        return False
+    conversion.add(root.value["key"], place._replace(base=None))
+    is_one_key = conversion.texts.keys() == {place.name} and not (
         conversion.errors or conversion.mistakes or conversion.removed
+    )
+    return is_one_key and (
+        conversion.texts[place.name] == text if is_text else _is_same(text, conversion.texts[place.name])
     )
 
 
@@ -254,14 +286,11 @@ def _is_null(text: str, place: settings_keys.Place) -> bool:
     return place.schema.is_owned and key_tree.YAML_WORDS.get(text) == "null" and place.schema.shape.decode(text) is None
 
 
-def _json_value(text: str, place: settings_keys.Place) -> object:
-    if _is_null(text, place):
-        return None
-    try:
-        msgspec.json.decode(text, type=msgspec.Raw)
-    except (msgspec.DecodeError, RecursionError):
-        return text
-    return msgspec.Raw(text) if _reads_back(f'{{"key": {text}}}', text, place) else text
+def _json_value(text: str, place: settings_keys.Place, types: key_types.Types) -> object:
+    """A mapping that a file would turn into a folder stays a text."""
+    value = None if _is_null(text, place) else types.to_json(place.name, text)
+    is_mapping = types.type_of(place.name, text) == key_types.OBJECT
+    return text if is_mapping and not _reads_back(f'{{"key": {text}}}', text, place, is_text=False) else value
 
 
 def _yaml_entries(folder: Mapping[str, Any], indent: str) -> Iterator[str]:
@@ -277,20 +306,28 @@ def _yaml_entries(folder: Mapping[str, Any], indent: str) -> Iterator[str]:
             yield from _yaml_entries(value, indent + _INDENT)
 
 
-def _yaml_value(text: str, place: settings_keys.Place) -> str:
+def _yaml_value(text: str, place: settings_keys.Place, types: key_types.Types) -> str:
     """Return the most readable spelling of a value that reads back unchanged."""
-    if (_WORD.fullmatch(text) and not place.schema.is_owned) or _is_null(text, place):
+    if _is_null(text, place):
         return text
+    if not isinstance(value := _json_value(text, place, types), str):
+        line = (
+            msgspec.json.format(bytes(value), indent=-1).decode()
+            if "\n" in text and isinstance(value, msgspec.Raw)
+            else text
+        )
+        if _reads_back(f"key: {line}\n", text, place, is_text=False):
+            return line
     if not text or not text.replace("\n", "").isprintable():
         return _quote(text)
     if "\n" in text:
         lines = (line and _INDENT + line for line in text.removesuffix("\n").split("\n"))
         spelling = "\n".join(("|" if text.endswith("\n") else "|-", *lines))
-    elif _reads_back(f"key: {text}\n", text, place):
+    elif _reads_back(f"key: {text}\n", text, place, is_text=True):
         return text
     else:
         spelling = "'" + text.replace("'", "''") + "'"
-    return spelling if _reads_back(f"key: {spelling}\n", text, place) else _quote(text)
+    return spelling if _reads_back(f"key: {spelling}\n", text, place, is_text=True) else _quote(text)
 
 
 def _quote(text: str) -> str:

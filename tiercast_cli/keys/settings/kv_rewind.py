@@ -9,11 +9,11 @@ from typing import Final
 
 from tiercast import errors
 from tiercast.api import kv
-from tiercast.common import durations, wording
+from tiercast.common import durations, key_names, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_requests
-from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas
+from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas, kv_types
 
 _HINT: Final = "write a revision, a time such as 2027-01-05T09:00Z, or how long ago, such as 15m"
 
@@ -50,11 +50,15 @@ def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix:
     past = console.client().call(key_requests.get("past", query)).as_(kv.Past)
     plan = kv_changes.Plan(stored.prefix, _with_earlier_schema(kv_schemas.read(console, key), past))
     plan.sections, matcher = _earlier_sections(past), kv_changes.match_server_keys(usage)
-    unknown, skipped = [], []
+    unknown, skipped, markers = [], [], set(filter(key_names.is_type_marker, stored.items))
     for entry in past.entries:
         name = key_requests.key_bytes(entry)
         old, new = stored.items.get(name), entry.data if entry.type == "put" else None
-        if entry.lease or (new is None and old is not None and old.lease) or matcher.matching_prefix(name):
+        if key_names.is_type_marker(name):
+            markers = (
+                markers - {name} if entry.type == "delete" else markers | {name} if entry.type == "put" else markers
+            )
+        elif entry.lease or (new is None and old is not None and old.lease) or matcher.matching_prefix(name):
             skipped.append(name)
         elif entry.type not in {"put", "delete"}:
             unknown.append(name)
@@ -68,11 +72,13 @@ def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix:
             f"nothing was reverted, because {', and '.join(causes)}",
             hint=_advise(key, past, plan.schemas, prefix=prefix),
         )
+    is_changed = not plan.is_empty or markers != set(filter(key_names.is_type_marker, stored.items))
     has_owner = plan.schemas.change or any(one.owned for one in plan.schemas.stored)
-    if plan.sections or (prefix and not plan.is_empty and has_owner):
+    if plan.sections or (prefix and is_changed and has_owner):
         kv_changes.check_and_guard(console, plan, usage, stored)
     else:
         kv_checks.check_each(console, usage, {one.key: one.new for one in plan.changes if one.new is not None})
+    kv_types.add_to_plan(stored, plan, (one.decode(errors="replace") for one in markers))
     plan.notes += kv_changes.describe_keys(
         skipped, "warning: not reverting {} with a TTL or a lease, or written by a server"
     )

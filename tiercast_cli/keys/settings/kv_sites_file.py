@@ -24,6 +24,8 @@ class Section(NamedTuple):
     """The names with `!reset` or `!override`. Each removes its key and all keys below it, before `texts` are set."""
     position: positions.Position | None = None
     key_positions: Mapping[str, positions.Position] = types.MappingProxyType({})
+    codes: Mapping[str, str] = types.MappingProxyType({})
+    """The types of each key, as in `key_types`."""
 
 
 class Sections(NamedTuple):
@@ -110,7 +112,7 @@ def to_sections(
         texts, removed = conversion.texts, tuple(sorted(conversion.removed))
         is_optional = _OPTIONAL in node.value and node.value[_OPTIONAL].value
         places = {name: conversion.nodes[name].position for name in (*texts, *removed)}
-        result.sections.append(Section(selector, is_optional, texts, removed, node.position, places))
+        result.sections.append(Section(selector, is_optional, texts, removed, node.position, places, conversion.codes))
         result.warnings.extend(f"in the section at {node.position}, {one}" for one in conversion.warnings)
         result.warnings.extend(conversion.settle_mistakes(stored.get(selector, {})))
         errors += conversion.errors
@@ -128,15 +130,18 @@ def is_overridden(layers: kv_file.Layers, folder: str, loss: site_values.Loss) -
 def format_file(
     sections: Iterable[Section], form: str, folder: str, schemas: Iterable[kv.FolderSchema], base: Mapping[str, str]
 ) -> str:
-    """Return the text of a `yaml` or `json` file for `read`. Raises `ShapeError` if no file can hold the sections."""
+    """Return the text of a `yaml` or `json` file for `read`. `base` includes its markers of types. Raises `ShapeError`
+    if no file can hold the sections.
+    """
     sections, schemas = list(sections), list(schemas)
     if form == "json" and any(one.removed for one in sections):
         raise key_tree.ShapeError("JSON cannot hold the tags !reset and !override", hint="use `-o yaml`")
     conversion = settings_keys.Conversion(kv_file.index_schemas(folder, schemas))
     nested, document = key_tree.nest(key_tree.drop_placeholders(base)), dict[str, Any]()
+    recorded = kv_file.read_types(base, folder, schemas)
     for section in sections:
         place = conversion.root._replace(base=_without(nested, [name.split("/") for name in section.removed]))
-        entries = kv_file.spell(key_tree.nest(section.texts), place, conversion, form)
+        entries = kv_file.spell(recorded.arrange(key_tree.nest(section.texts)), place, conversion, form, recorded)
         for name in sorted(section.removed, reverse=True):  # a name within a tagged mapping comes first
             _add_tag(entries, name.split("/"))
         optional = {_OPTIONAL: True if form == "json" else "true"} if section.is_optional else {}

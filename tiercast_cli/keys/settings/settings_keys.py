@@ -12,10 +12,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from tiercast.api import findings
-from tiercast.common import key_shapes, key_tree, limits, wording
+from tiercast.common import key_shapes, key_tree, key_types, limits, wording
 from tiercast_core.formats import positions
 
-_JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _GROUPED: Final = re.compile(r"[-+]?[1-9][0-9]{0,30}(_[0-9]{1,30}){1,10}(\.[0-9]+)?")
 _OCTAL: Final = re.compile(r"[-+]?0+[1-7][0-7]+")
 _BOOLEANS: Final = {
@@ -38,7 +37,6 @@ _RESPELLINGS: Final = (
     ("date-time", re.compile(r"([-0-9]{10}[T ][0-9]{2}:[0-9]{2})(Z|[-+][0-9:]{4,5}|)"), r"\1:00\2"),
 )
 """For a format, the spellings that pydantic or msgspec accept, and the standard spelling of each."""
-_LOST: Final = "these values reach a program as text, because the schema gives them no type: {}; declare their types"
 _AMBIGUOUS: Final = (
     "these values may reach a program with another type than in the file, because the schema allows several: {}; "
     "declare one type (for a Decimal, `format: decimal`)"
@@ -152,6 +150,8 @@ class Conversion:
     def __init__(self, schemas: Mapping[str, Schema]) -> None:
         """`schemas` has the schema of each folder at which one begins, by its relative name without a final slash."""
         self.texts: dict[str, str] = {}
+        self.codes: key_types.Entries = {}
+        """The types of each key, in the order of the file."""
         self.removed: list[str] = []
         """The names that have a tag. Only a section still has tags when it is converted."""
         self.nodes: dict[str, Node] = {}
@@ -220,6 +220,7 @@ class Conversion:
             node, place = node.without_tags(), place._replace(base=None)
         if not isinstance(node.value, dict | list):
             self.texts[place.name] = node.text if place.schema is NO_SCHEMA else self._to_key_text(node, place)
+            self.codes[place.name] = _choose_codes(node, shape, self.texts[place.name])
         elif is_owned and self._schemas.get(place.name) is place.schema and node.value == {}:
             pass  # the owned folder itself, which cannot be a key
         elif node.value == {} and isinstance(place.base, dict):
@@ -231,6 +232,7 @@ class Conversion:
             self._check_whole_value(node, place)
             value = self._to_json_value(node, place) if is_owned and not shape.is_untyped else _as_written(node)
             self.texts[place.name] = msgspec.json.encode(value).decode()
+            self.codes[place.name] = _choose_codes(node, shape, self.texts[place.name])
 
     def check_dotted_names(self, others: Iterable[str] = ()) -> None:
         """Warn if `server.port` stands beside `server/port`. `others` has further keys of the folder."""
@@ -265,9 +267,7 @@ class Conversion:
     def _check_json_type(self, node: Node, place: Place) -> None:
         """Warn if a program would get a list or a mapping as its JSON text."""
         shape = place.schema.shape
-        if place.schema is not NO_SCHEMA and shape.is_untyped:
-            self._warn(_LOST, place)
-        elif "string" in shape.types and ("array" if isinstance(node.value, list) else "object") not in shape.types:
+        if "string" in shape.types and ("array" if isinstance(node.value, list) else "object") not in shape.types:
             kind = "list" if isinstance(node.value, list) else "mapping"
             self.mistakes[place.name] = node.to_error(
                 f"{place.shown} is a {kind}, but the schema expects a text",
@@ -293,7 +293,7 @@ class Conversion:
             places = (place._replace(schema=Schema(shape, is_owned=True)) for shape in shapes)
             return list(map(self._to_json_value, node.value, places))
         value = self._parse_scalar(node, place)
-        return msgspec.Raw(node.text) if _is_number(value) and _JSON_NUMBER.fullmatch(node.text) else value
+        return msgspec.Raw(node.text) if _is_number(value) and key_types.JSON_NUMBER.fullmatch(node.text) else value
 
     def _to_key_text(self, node: Node, place: Place) -> str:
         shape, is_owned = place.schema
@@ -301,13 +301,17 @@ class Conversion:
         if is_owned and node.value is None and "null" in shape.types:
             return "null"
         if shape.is_untyped:
-            if not _is_same(shape.decode(text), node.value) or _differs_between_yaml_versions(node):
-                self._warn(_LOST, place)
+            if _differs_between_yaml_versions(node) or (
+                _is_number(node.value) and not key_types.JSON_NUMBER.fullmatch(text)
+            ):
+                self._warn(_UNCLEAR, place)
             return text
         if not is_owned and "string" not in shape.types:
             return text  # the coordinator rejects what it cannot decode
         value = self._parse_scalar(node, place)
-        is_json_number = _is_number(value) and _JSON_NUMBER.fullmatch(text)  # a Decimal needs all of its digits
+        is_json_number = _is_number(value) and key_types.JSON_NUMBER.fullmatch(
+            text
+        )  # a Decimal needs all of its digits
         if is_owned and not is_json_number and not _is_same(shape.decode(text), value):
             text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
         arriving = shape.decode(text)
@@ -398,6 +402,22 @@ def is_annotation(name: str) -> bool:
     return name.startswith("x-") or name == "$schema"
 
 
+def _choose_codes(node: Node, shape: key_shapes.Shape, text: str) -> str:
+    """Return the types of a key. Where the schema allows several, a text in the file stays a text."""
+    is_text, allowed = isinstance(node.value, str), key_types.codes_of(shape)
+    if not allowed:
+        return key_types.STRING if is_text else key_types.classify(text)
+    is_string = text in shape.choices or (is_text and "string" in shape.types)
+    if is_string and key_types.choose(text, allowed) != key_types.STRING:
+        return key_types.STRING + allowed.removesuffix(key_types.STRING)
+    return allowed
+
+
+def is_plain_text(node: Node) -> bool:
+    """Return whether every YAML reader takes a scalar for a text."""
+    return isinstance(node.value, str) and not _differs_between_yaml_versions(node)
+
+
 def _base_mapping(place: Place) -> Mapping[str, object]:
     """Return the mapping that the base has in a single key."""
     value = place.schema.shape.decode(place.base) if isinstance(place.base, str) else None
@@ -417,7 +437,7 @@ def _as_written(node: Node) -> object:
         return list(map(_as_written, node.value))
     if not _is_number(node.value):
         return node.value
-    return msgspec.Raw(node.text) if _JSON_NUMBER.fullmatch(node.text) else node.text
+    return msgspec.Raw(node.text) if key_types.JSON_NUMBER.fullmatch(node.text) else node.text
 
 
 def _formats(shape: key_shapes.Shape) -> set[str]:
@@ -438,7 +458,7 @@ def _differs_between_yaml_versions(node: Node) -> bool:
 def _is_out_of_range(node: Node) -> bool:
     """Return whether a number has no JSON spelling and no value, such as `.inf`. The reader then gives it as 0.0."""
     is_zero = isinstance(node.value, float) and not node.value
-    return is_zero and not _JSON_NUMBER.fullmatch(node.text) and bool(node.text.strip("+-.0"))
+    return is_zero and not key_types.JSON_NUMBER.fullmatch(node.text) and bool(node.text.strip("+-.0"))
 
 
 def _is_number(value: object) -> bool:

@@ -87,6 +87,7 @@ def summarize(items: Iterable[_Item], revision: int) -> FolderSummary:
         item.mod_revision
         for item in items
         if not (item.lease and key_names.is_named_after_lease(item.key.decode(errors="replace"), item.lease))
+        if not key_names.is_type_marker(item.key)
     ]
     return FolderSummary(revision, max(revisions, default=0), len(revisions))
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support import history_world
 from tiercast.api import base, kv
-from tiercast.common import limits
+from tiercast.common import key_types, limits
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys.settings import kv_file
 from tiercast_core.document import model
@@ -73,7 +73,8 @@ TEXTS = st.lists(PIECES, max_size=6).map("".join)
 @given(st.dictionaries(TEXTS.filter(bool), TEXTS, max_size=3), st.sampled_from(["yaml", "json"]))
 def test_a_printed_file_reads_back_unchanged(values, form):
     keys = {f"{folder}{name}": text for name, text in values.items() for folder in ("", "x/y/")}
-    assert kv_file.parse("file", kv_file.format_file(keys, form)) == keys
+    keys |= (markers := dict.fromkeys(key_types.to_markers("", dict.fromkeys(keys, key_types.STRING)), ""))
+    assert kv_file.parse("file", kv_file.format_file(keys, form)) | markers == keys
 
 
 async def test_only_the_differences_are_shown_and_written_at_one_revision(world):

@@ -51,7 +51,7 @@ async def dry_run(world, text, prefix="till/"):
         (CITIES, "till/", "fee/Казань and fee/Москва would both set"),
         (f"till: {{{CITIES}}}", "/kv/", "fee/Казань and fee/Москва would both set"),
         ("fee: {Köln: 5}", "till/", "outside ASCII: fee/Köln"),
-        ("banner: null", "till/", "the text null"),
+        ("banner: null", "till/", None),
     ],
 )
 async def test_a_dry_run_without_a_schema_names_the_roles_and_the_keys(world, text, prefix, expected):

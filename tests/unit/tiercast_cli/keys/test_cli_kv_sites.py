@@ -305,7 +305,7 @@ async def test_only_sites_with_changed_values_are_checked_unless_the_schema_chan
     checked, of_site = [], validation.Validator.of_site
     monkeypatch.setattr(validation.Validator, "of_site", lambda *args: checked.append(args[1]) or of_site(*args))
     await world.kv_apply(BASE, SECTIONS.replace("6", "7"), "--dry-run")
-    assert checked == [{b"tax": b"19", b"tills": b"7"}]
+    assert [{name: text for name, text in one.items() if text} for one in checked] == [{b"tax": b"19", b"tills": b"7"}]
     await world.kv_apply(BASE, SECTIONS, "--dry-run", schema=site_world.SCHEMA | {"title": "Till"})
     assert len(checked) == 1 + 3
 
@@ -359,7 +359,7 @@ async def test_an_export_applies_without_a_change(world):
     again = await world.kv_apply(exported.out, (await world.tiercast("kv", "export", "till/", "--sites")).out)
     assert again.out == "no changes\n"
     of_site = await world.tiercast("kv", "export", "till/", "--site", "b2")
-    assert of_site.out == "printer:\n  port: lan\ntax: 19\ntills: 6\n"
+    assert of_site.out == "tills: 6\nprinter:\n  port: lan\ntax: 19\n"
     assert "from the section label:country=de: till/tax" in of_site.stderr
 
 

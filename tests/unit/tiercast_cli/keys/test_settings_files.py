@@ -166,7 +166,7 @@ def test_a_document_still_has_no_anchors():
 )
 def test_an_owned_folder_stores_what_every_client_reads_correctly(line, stored, value):
     name, keys = line.partition(":")[0], folders.to_keys(SHOP, line)
-    assert keys == ({name: stored}, [])
+    assert keys[:2] == ({name: stored}, [])
     assert folders.problems(SHOP, keys.texts) == []
     assert getattr(folders.load(Shop, keys.texts)[0], name) == value
     assert getattr(Shop.model_validate(key_tree.decode_folder(keys.texts, SHOP)), name) == value
@@ -184,8 +184,7 @@ def test_a_value_that_would_change_its_meaning_is_rejected_only_in_an_owned_fold
 @pytest.mark.parametrize(
     ("line", "owned", "name"),
     [
-        ("anything: false", True, "anything"),
-        ("anything: {a: [1]}", True, "anything/a"),
+        ("anything: 0x1F", True, "anything"),
         ("options: {debug: no}", True, "options/debug"),
         ("options: {limit: .inf}", True, "options/limit"),
         ("options: {steps: {1: 10, '2': 20, three: 30}}", True, "options/steps/1;"),
@@ -193,7 +192,6 @@ def test_a_value_that_would_change_its_meaning_is_rejected_only_in_an_owned_fold
         ('either: "5"', True, "either"),
         ("pool: {size: 2}", True, "pool/idle"),
         ("pool: {size: 2}", False, "pool/idle"),
-        ("options: {debug: false}", False, "options/debug"),
         ("name: null", False, "name"),
         ("note:", False, "note"),
     ],
@@ -218,11 +216,12 @@ def test_a_file_for_a_parent_or_a_subfolder_follows_the_owned_folder():
 
 
 @pytest.mark.parametrize("form", ["yaml", "json"])
-def test_keys_that_were_put_by_hand_are_exported_unchanged(form):
+def test_keys_that_were_put_by_hand_are_exported_with_their_types(form):
     texts = {"name": "null", "note": "null", "debug": "True", "versions": '["a", "b"]', "options": '{"a": 1e3}'}
     texts |= {"pool": '{"size":2}', "anything": "", "either": "+5", "routes/a": "1.0", "url": "~"}
     exported = kv_file.format_file(texts, form, folders.PREFIX, folders.listed(SHOP))
-    assert folders.to_keys(SHOP, exported).texts == texts | {"url": "null"}
+    respelled = {"url": "null", "versions": '["a","b"]', "options": '{"a":1e3}'}
+    assert folders.to_keys(SHOP, exported).texts == texts | respelled | ({"debug": "true"} if form == "json" else {})
 
 
 @pytest.mark.parametrize("owned", [True, False])

@@ -34,11 +34,11 @@ def read(name, text):
     ],
 )
 def test_comments_in_a_json_file_are_skipped(name, text, keys):
-    assert read(name, text) == (keys, [])
+    assert read(name, text)[:2] == (keys, [])
 
 
 def test_json_with_comments_that_is_not_yaml_needs_no_name():
-    assert read("<stdin>", '{\n// port: 1\n"a": 2}') == ({"a": "2"}, [])
+    assert read("<stdin>", '{\n// port: 1\n"a": 2}')[:2] == ({"a": "2"}, [])
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ name = ''
 
 
 def test_toml_becomes_keys_like_yaml():
-    assert read("a.toml", TOML) == (
+    assert read("a.toml", TOML)[:2] == (
         {
             "title": "a: b # c",
             "big": "1000",
@@ -148,4 +148,4 @@ def test_toml_follows_the_schema_and_can_be_a_layer():
     schema = {"properties": {"wait": {"type": "string", "format": "duration"}, "tags": {"items": {"type": "string"}}}}
     layers = kv_file.read([("a.yaml", "wait: 1"), ("b.toml", "wait = 30\ntags = [1.10]")])
     found = kv_file.to_keys(layers, folders.PREFIX, folders.listed(schema))
-    assert found == ({"wait": "PT30S", "tags": '["1.10"]'}, [])
+    assert found[:2] == ({"wait": "PT30S", "tags": '["1.10"]'}, [])

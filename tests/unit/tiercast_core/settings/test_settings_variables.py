@@ -6,12 +6,11 @@ import pytest
 
 from tests.support import settings_folders
 from tiercast import errors
-from tiercast.common import key_shapes
 from tiercast_core.settings import settings_variables
 
 
 def to_json(texts, secret_names=()):
-    return settings_variables.JsonVariable("shop", "CONFIG").convert(texts, secret_names)["CONFIG"]
+    return settings_variables.JsonVariable("CONFIG").convert(texts, secret_names)["CONFIG"]
 
 
 @pytest.mark.parametrize(
@@ -52,17 +51,6 @@ def test_the_limit_counts_the_name_and_the_escapes():
 def test_keys_without_a_document_are_rejected(texts):
     with pytest.raises(errors.UsageError):
         to_json(texts)
-
-
-def test_a_type_that_differs_from_the_schema_causes_a_warning():
-    types = {"zip": "string", "name": "string", "pin": "string", "rate": "number", "port": "integer"}
-    converter = settings_variables.JsonVariable("shop/", "CONFIG")
-    converter.shapes = [
-        ("/kv/shop/", key_shapes.Shape({"properties": {name: {"type": types[name]} for name in types}}))
-    ]
-    texts = {"zip": "12345", "name": "a", "pin": "1", "rate": "1.10", "port": "80", "other": "1"}
-    (warning,) = converter.warnings(texts, converter.convert(texts, {"pin"}))
-    assert warning.endswith(": rate, zip")
 
 
 def test_every_unusable_key_is_found():

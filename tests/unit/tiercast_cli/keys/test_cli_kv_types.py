@@ -1,0 +1,226 @@
+"""A value keeps the type and the place that it has in the applied file."""
+
+import json
+import random
+from typing import Any
+
+import msgspec
+import pytest
+import yaml
+
+from tests.support import history_world
+from tiercast.api import kv
+from tiercast.common import key_names, key_shapes, key_types
+from tiercast.settings import models
+from tiercast_cli.keys.settings import kv_changes, kv_file, kv_schemas, kv_sites_file, kv_types
+from tiercast_core.settings import settings_variables
+
+pytestmark = pytest.mark.anyio
+
+FILE = 'zip: "10115"\nprice: 2.50\nroutes: {payments: a, default: b}\nproxy: null\nword: "null"\ncountry: no\n'
+WHOLE = '{"zip":"10115","price":2.50,"routes":{"payments":"a","default":"b"},"proxy":null,"word":"null","country":"no"}'
+
+
+@pytest.fixture
+async def world():
+    async with (made := history_world.World()).leader():
+        yield made
+
+
+async def run(world, *words, stdin=""):
+    result = await world.tiercast("kv", *words, stdin=stdin.encode())
+    assert result.exit == 0, result
+    return result.out
+
+
+async def apply(world, text, *words, prefix="shop/"):
+    return await run(world, "apply", "-", prefix, "--yes", *words, stdin=text)
+
+
+async def read(world, prefix="shop/"):
+    """Return the keys that a reader of settings gets."""
+    items = (await world.store.scan(f"/kv/{prefix}".encode())).items
+    return {item.key.decode().removeprefix(f"/kv/{prefix}"): item.value.decode() for item in items}
+
+
+def to_json(texts):
+    return settings_variables.JsonVariable("CONFIG").convert(texts)["CONFIG"]
+
+
+def write_schema(tmp_path, schema):
+    (path := tmp_path / "schema.json").write_text(json.dumps(schema))
+    return str(path)
+
+
+async def test_a_file_arrives_with_its_types_and_its_order(world):
+    await apply(world, FILE)
+    assert to_json(await read(world)) == WHOLE
+    assert to_json(await read(world, "shop/routes/")) == '{"payments":"a","default":"b"}'
+    assert msgspec.json.format(await run(world, "export", "shop/", "-o", "json"), indent=-1) == WHOLE
+    assert "no changes" in await apply(world, await run(world, "export", "shop/", "-o", "yaml"), "--prune")
+
+
+async def test_a_null_sets_no_variable(world):
+    await apply(world, FILE)
+    found = settings_variables.Variables("").convert(await read(world))
+    assert list(found) == ["COUNTRY", "PRICE", "ROUTES_DEFAULT", "ROUTES_PAYMENTS", "WORD", "ZIP"]
+
+
+async def test_a_put_keeps_the_type_and_a_text_that_does_not_fit_is_named(world):
+    await apply(world, "name: a\nprice: 1\ncount: 2\n")
+    for name, text in {"name": "7", "price": "1.10", "count": "many", "other": "7"}.items():
+        await run(world, "put", f"shop/{name}", text)
+    converter, texts = settings_variables.JsonVariable("CONFIG"), await read(world)
+    assert converter.convert(texts)["CONFIG"] == '{"name":"7","price":1.10,"count":"many","other":7}'
+    (warning,) = converter.warnings(texts, None)
+    assert warning.endswith("arrive as text: count (number)")
+
+
+async def test_the_schema_types_keys_that_the_file_lacks(world, tmp_path):
+    tenant = {"properties": {"zip": {"type": "string"}}}
+    fields = {"id": {"type": "string"}, "pin": {"type": ["string", "null"]}, "at": {"additionalProperties": tenant}}
+    await apply(world, "id: 12\n", "--schema", write_schema(tmp_path, {"properties": fields}))
+    await run(world, "put", "shop/pin", "34")
+    await run(world, "put", "shop/at/berlin/zip", "10115")
+    assert to_json(await read(world)) == '{"id":"12","pin":"34","at":{"berlin":{"zip":"10115"}}}'
+    await run(world, "put", "shop/pin", "null")
+    assert json.loads(to_json(await read(world)))["pin"] is None
+
+
+def test_the_current_schema_wins_over_an_earlier_file():
+    shape = key_shapes.Shape({"properties": {"zip": {"type": "string"}, "rate": {"type": "number"}}})
+    markers = [*key_types.to_markers("", {"zip": "n"}), *key_types.imply_markers("/kv/a/", [("/kv/a/", shape)])]
+    assert to_json({"zip": "1", "rate": "1.10"} | dict.fromkeys(markers, "")) == '{"zip":"1","rate":1.10}'
+
+
+async def test_a_change_of_only_types_or_order_is_shown_and_can_be_reverted(world, tmp_path):
+    await apply(world, "a: 1\nb: 2\n", "--schema", write_schema(tmp_path, {}))
+    revision = (await world.store.scan(b"/kv/")).revision
+    shown = await apply(world, "b: 2\na: '1'\n")
+    assert "~ type of shop/a: number -> string\n~ order of shop/: b, a\n" in shown
+    assert to_json(await read(world)) == '{"b":2,"a":"1"}'
+    await run(world, "revert", "shop/", "--prefix", "--to", str(revision), "--yes")
+    assert to_json(await read(world)) == '{"a":1,"b":2}'
+
+
+async def test_two_files_for_one_folder_do_not_reorder_each_other(world):
+    for text in ("z: 1\na: 1\n", "y: 1\nb: 1\n"):
+        await apply(world, text)
+    assert "no changes" in await apply(world, "z: 1\na: 1\n")
+    await apply(world, "z: 1\nm: 1\na: 1\n")
+    assert list(json.loads(to_json(await read(world)))) == ["z", "m", "a", "y", "b"]
+
+
+async def test_an_import_restores_the_types(world):
+    await apply(world, FILE)
+    lines = await run(world, "export", "shop/")
+    await apply(world, "price: '2.50'\nzip: 10115\n")
+    await run(world, "import", "--yes", stdin=lines)
+    await run(world, "import", stdin=lines.replace("shop/", "copy/"))
+    assert to_json(await read(world)) == to_json(await read(world, "copy/")) == WHOLE
+
+
+async def test_no_listing_shows_a_marker(world, tmp_path):
+    await apply(world, FILE, "--schema", write_schema(tmp_path, {}))
+    for words in (("get", "shop/", "--prefix"), ("history", "shop/", "--prefix")):
+        assert key_names.TYPE_MARKER not in await run(world, *words)
+    page = msgspec.json.decode(
+        await run(world, "get", "shop/", "--prefix", "--limit", "1", "-o", "json"), type=kv.Ranged
+    )
+    assert [item.key for item in page.items] == ["/kv/shop/country"]
+    done = json.loads(await run(world, "del", "shop/", "--prefix", "--yes", "-o", "json"))
+    assert done["responses"][0]["deleted"] == 7
+
+
+async def test_markers_leave_room_for_the_most_keys(world):
+    document = {f"f{number}": {"zip": str(number)} for number in range(400, 0, -1)}
+    await apply(world, json.dumps(document))
+    assert list(json.loads(to_json(await read(world))).items()) == list(document.items())
+
+
+async def test_an_untyped_field_of_a_model_gets_the_type_of_the_file(world):
+    model = msgspec.defstruct("Shop", [("zip", Any), ("price", Any), ("proxy", Any), ("routes", dict)])
+    await apply(world, FILE)
+    shop = models.Model(model, ignore_unknown=True).convert(await read(world))
+    assert (shop.zip, shop.price, shop.proxy, list(shop.routes)) == ("10115", 2.5, None, ["payments", "default"])
+
+
+def test_each_section_keeps_its_own_types():
+    base = kv_file.to_keys(kv_file.read([("base", "id: 1\ndb: {port: 1}\n")]))
+    text = "site:a: {id: '2', more: {z: '1', a: 2}}\nsite:b:\n  id: 3\n  db: !override {port: '5'}\n"
+    sections = kv_sites_file.to_sections(kv_sites_file.read([("sites", text)]), "/kv/", [], base.texts).sections
+    plan = kv_changes.Plan("/kv/", kv_schemas.Schemas())
+    markers = kv_types.build_markers(kv_changes.Stored("/kv/", 1, {}), plan, base.codes, {}, sections)
+    kept = {name.removeprefix("/kv/"): "" for name in markers if not name.startswith("/kv/db/")}
+    assert [to_json(one.texts | kept) for one in sections] == [
+        '{"id":"2","more":{"z":"1","a":2}}',
+        '{"id":3,"db":{"port":"5"}}',
+    ]
+
+
+TEXTS = (
+    "10115",
+    "2.50",
+    "true",
+    "null",
+    "~",
+    "no",
+    "01234",
+    "22:00",
+    "[1]",
+    "{}",
+    "",
+    " 5",
+    "1e3",
+    "a: b",
+    "ö🛒",
+    "a\nb",
+)
+NAMES = ("z", "default", "a", "10", "2", "true", "a.b", "a=b,c", "100%", "Köln", "*", "a/b", "/api", ".types-0-a=s")
+
+
+def generate(source, depth, *, has_null):
+    kind = source.randrange(7 if depth else 5)
+    if kind == 5:
+        return [generate(source, depth - 1, has_null=has_null) for _ in range(source.randrange(3))]
+    if kind == 6:
+        return generate_mapping(source, depth - 1, source.randrange(4), has_null=has_null)
+    others = (True, False, *[None] * has_null, 0, -7, 2**62, 2.5, -0.001, 1.5e300)
+    return source.choice(TEXTS if kind < 3 else others)
+
+
+def generate_mapping(source, depth, size, *, has_null):
+    return {name: generate(source, depth, has_null=has_null) for name in source.sample(NAMES, size)}
+
+
+def to_toml(value):
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{to_toml(name)} = {to_toml(one)}" for name, one in value.items()) + "}"
+    return f"[{', '.join(map(to_toml, value))}]" if isinstance(value, list) else json.dumps(value, ensure_ascii=False)
+
+
+class Dumper(yaml.SafeDumper):
+    """Also quotes the texts that only YAML 1.2 takes for numbers."""
+
+
+Dumper.add_implicit_resolver("tag:yaml.org,2002:float", key_types.JSON_NUMBER, list("-0123456789"))
+WRITERS = {
+    "json": json.dumps,
+    "yaml": lambda document: yaml.dump(document, Dumper=Dumper, sort_keys=False),
+    "toml": lambda document: "".join(f"{to_toml(name)} = {to_toml(one)}\n" for name, one in document.items()),
+}
+
+
+@pytest.mark.parametrize("form", WRITERS)
+async def test_any_json_value_arrives_unchanged(world, tmp_path, form):
+    for seed in range(25):
+        document = generate_mapping(random.Random(seed), 3, 6, has_null=form != "toml")
+        document = {name.replace("/", "-"): value for name, value in document.items()}  # the folder is never one key
+        (path := tmp_path / f"values.{form}").write_text(WRITERS[form](document))
+        await run(world, "apply", str(path), "shop/", "--yes", "--prune")
+        found = {
+            "variable": json.loads(to_json(await read(world))),
+            "json": json.loads(await run(world, "export", "shop/", "-o", "json")),
+            "yaml": yaml.safe_load(await run(world, "export", "shop/", "-o", "yaml")),
+        }
+        assert {way: json.dumps(one) for way, one in found.items()} == dict.fromkeys(found, json.dumps(document)), seed
