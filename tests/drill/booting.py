@@ -15,8 +15,7 @@ NO_ADDRESS_S = 15
 
 def _calm_servers(chain):
     calm = [branch for name, branch in chain.branches.items() if chain.is_calm(name)]
-    has_feature = chain.offers("server run", "--proxy")
-    return [(server,) for branch in calm for server in branch.pair if has_feature]
+    return [(server,) for branch in calm for server in branch.pair]
 
 
 def _with_small_directory(chain):

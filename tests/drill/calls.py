@@ -10,8 +10,7 @@ OLD_PORT, NEW_PORT = 9100, 9101
 
 
 def _choices(chain):
-    has_following_agents = chain.offers("admin token create", "deploy:")  # both came with 0.7.0
-    return consistency.quiet_branches(chain) if has_following_agents and signs.is_possible(chain) else []
+    return consistency.quiet_branches(chain) if signs.is_possible(chain) else []
 
 
 def _set_port(chain, name, port, *options):

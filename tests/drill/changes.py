@@ -90,7 +90,7 @@ def release(chain, target, way):
         result(chain.apply(*options, wait="5s" if way == "window-nowhere" else "30s"))
 
 
-@step(lambda chain: branches(chain) if chain.offers("apply", "--urgent") else [], weight=3)
+@step(branches, weight=3)
 def urgent_release(chain, name):
     """Release at one branch at once. Its replicas stay up, and the other branches keep their windows."""
     new = chain.build_release()
@@ -101,7 +101,7 @@ def urgent_release(chain, name):
         result(chain.apply("--urgent", "--keep", "1", wait="30s"))
 
 
-@step(lambda chain: branches(chain) if chain.offers("apply", "--skip-frozen") else [])
+@step(branches)
 def release_past_a_freeze(chain, name):
     """Freeze one branch and release everywhere else. The frozen branch must wait for the thaw."""
     new = chain.build_release()
@@ -206,7 +206,7 @@ def rotate(chain, name):
         result(chain.run("secret", "put", f"db/{name}", "--timeout", "15s", text=password))
 
 
-@step(lambda chain: _calm_branches(chain) if chain.offers("apply", "--urgent") else [], weight=2)
+@step(_calm_branches, weight=2)
 def fix_one_server_during_a_rotation(chain, name):
     """A rotation waits for a window, and an urgent change concerns only one server. Both shops must keep selling."""
     site, branch = chain.record.sites[name], chain.branches[name]

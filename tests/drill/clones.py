@@ -9,8 +9,7 @@ from tests.drill.steps import site_of, step
 
 def _calm_servers(chain):
     calm = [branch for name, branch in chain.branches.items() if chain.is_calm(name)]
-    has_feature = chain.offers("exec", "--stdin")
-    return [(server,) for branch in calm for server in branch.servers if has_feature]
+    return [(server,) for branch in calm for server in branch.servers]
 
 
 @step(_calm_servers)

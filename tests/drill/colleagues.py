@@ -6,7 +6,7 @@ from tests.drill import changes
 from tests.drill.steps import branches, step
 
 
-@step(lambda chain: branches(chain) if chain.offers("apply", "--overwrite") else [])
+@step(branches)
 def apply_outdated_copy(chain, name):
     """The colleague's apply must be rejected. The step records nothing that would excuse a return of the shops."""
     if chain.run("plan", "chain.json", "--detailed-exitcode").returncode:

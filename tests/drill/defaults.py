@@ -3,7 +3,7 @@
 import json
 
 from tests.drill import changes, network
-from tests.drill.steps import step
+from tests.drill.steps import always, step
 
 
 def _shortened(document):
@@ -18,7 +18,7 @@ def _shortened(document):
     return {section: document[section] for section in kept if section in document} | {"sites": sites}
 
 
-@step(lambda chain: [()] if chain.offers("compile", "--context") else [])
+@step(always)
 def apply_with_defaults(chain):
     """The short form of the active document describes the same system, so no program may be interrupted."""
     if chain.run("plan", "chain.json", "--detailed-exitcode").returncode:

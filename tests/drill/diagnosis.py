@@ -19,8 +19,7 @@ JOB = {
 
 def _choices(chain):
     calm = [name for name in chain.branches if chain.is_calm(name) and chain.writers[name].active]
-    offered = calm and chain.offers("jobs", "--history")
-    return [(name, method) for name in calm for method in ("line", "bundle") if offered]
+    return [(name, method) for name in calm for method in ("line", "bundle")]
 
 
 def _runs(chain, name, ticket):

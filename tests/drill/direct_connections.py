@@ -7,7 +7,7 @@ import uuid
 
 from tests.drill import chain as chains
 from tests.drill import faults, network
-from tests.drill.steps import step
+from tests.drill.steps import always, step
 
 ROUNDS = 20
 CONTENDER = """
@@ -37,7 +37,7 @@ def _stored(chain, prefix):
     return [] if result.returncode else json.loads(result.stdout)["items"]
 
 
-@step(lambda chain: [()] if chain.offers("kv", "render") else [])
+@step(always)
 def contend_through_restart(chain):
     """Each put has one effect, the lock has one holder, and the watch delivers every change once."""
     folder = chain.root / f"direct-{uuid.uuid4().hex[:8]}"

@@ -22,8 +22,6 @@ def diverge_coordinator(chain):
             chain.record.violations.append(f"P4: {violation}")
 
     server = coordinators.active(chain)
-    if "\ncontents " not in chain.run("store", "status", on=server).stdout:
-        return  # an older release
     chain.power_off(server)
     planted_keys.add_to_snapshot(chain.root / server / "store")
     chain.power_on(server)

@@ -5,14 +5,10 @@ import time
 
 from tests.drill import chain as chains
 from tests.drill import changes
-from tests.drill.steps import step
+from tests.drill.steps import always, step
 
 
-def _if_offered(chain):
-    return [()] if chain.offers("secret rotate", "PATTERN") else []
-
-
-@step(_if_offered)
+@step(always)
 def rotate_all(chain):
     began = time.monotonic()
     with changes.requested(chain) as result:
@@ -27,7 +23,7 @@ def rotate_all(chain):
                 chain.record.sites[name].passwords.append((began, password))
 
 
-@step(_if_offered)
+@step(always)
 def generate_secret(chain):
     """For one revision, the job of each branch uses a secret that nobody has set."""
     name = f"report-{time.monotonic_ns()}"
@@ -44,11 +40,11 @@ def generate_secret(chain):
 PROGRAM = 'printf %s "$SAFE_PASSWORD" > "$0"; exec sleep infinity'
 
 
-def _if_programs_are_awaited(chain):
-    return [()] if chain.offers("secret put", "programs]") and all(map(chain.is_calm, chain.branches)) else []
+def _if_calm(chain):
+    return [()] if all(map(chain.is_calm, chain.branches)) else []
 
 
-@step(_if_programs_are_awaited)
+@step(_if_calm)
 def rotate_and_await_program(chain):
     """When `secret rotate --wait` succeeds, a program at the head office already runs with the new password."""
     file = chain.root / f"password-{time.monotonic_ns()}"

@@ -8,8 +8,8 @@ from tests.drill.steps import step
 
 
 def _choices(chain):
-    is_offered = "settings_json" in chain.run("schema").stdout and time.monotonic() >= chain.notes.get("frozen", 0)
-    return [(name,) for name in chain.branches if is_offered and chain.is_calm(name)]
+    is_thawed = time.monotonic() >= chain.notes.get("frozen", 0)
+    return [(name,) for name in chain.branches if is_thawed and chain.is_calm(name)]
 
 
 @step(_choices)

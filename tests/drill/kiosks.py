@@ -21,7 +21,7 @@ done
 
 
 def _choices(chain):
-    if "A published folder" not in chain.run("schema").stdout or time.monotonic() < chain.notes.get("frozen", 0):
+    if time.monotonic() < chain.notes.get("frozen", 0):
         return []
     return [(name, wrong) for name in chain.branches if chain.is_calm(name) for wrong in WRONG_VALUES]
 

@@ -13,8 +13,6 @@ WORKER = (
 
 
 def _calm_branches(chain):
-    if '"scope"' not in chain.run("schema").stdout:
-        return []
     return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 

@@ -16,7 +16,7 @@ CONSUMER = (
 
 
 def _calm_branches(chain):
-    return [(name,) for name in chain.branches if chain.is_calm(name) and chain.has_outbox]
+    return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
 def _stored(chain, prefix):
@@ -42,12 +42,7 @@ def send_receipts(chain, name):
 
 
 def _plain_branches(chain):
-    is_offered = chain.offers("kv send", "--id")
-    return [
-        (name,)
-        for (name,) in _calm_branches(chain)
-        if is_offered and chain.branches[name].servers[-1] not in chain.launchers
-    ]
+    return [(name,) for (name,) in _calm_branches(chain) if chain.branches[name].servers[-1] not in chain.launchers]
 
 
 def _sell(chain, server, sales):

@@ -7,7 +7,7 @@ from tests.drill.steps import step
 
 
 def _pinnable_branches(chain):
-    is_possible = len(chain.branches) > 1 and chain.offers("logs", "--app")  # both came with release 0.7.0
+    is_possible = len(chain.branches) > 1
     return [(name,) for name in chain.branches if is_possible and all(map(chain.is_calm, chain.branches))]
 
 

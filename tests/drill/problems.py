@@ -12,7 +12,7 @@ def _problems(chain, name):
     return None if result.returncode else [problem["id"] for problem in json.loads(result.stdout)["problems"]]
 
 
-@step(lambda chain: [(name,) for name in chain.branches if chain.is_calm(name) and chain.offers("notify", "test")])
+@step(lambda chain: [(name,) for name in chain.branches if chain.is_calm(name)])
 def watch_outage(chain, name):
     outage = f"site_offline/{name}"
     faults.line(chain, name, "cut")
@@ -27,7 +27,7 @@ def _serving_shops(chain):
     return [
         (server,)
         for name, branch in chain.branches.items()
-        if chain.is_calm(name) and chain.offers("notify", "test")
+        if chain.is_calm(name)
         for server in branch.pair
         if chain.clients[name].answers[server]
     ]

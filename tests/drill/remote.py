@@ -14,8 +14,6 @@ LINES = 20
 
 
 def _calm_branches(chain):
-    if not chain.offers("exec", "--stop-on-failure"):
-        return []
     return [(name, line) for name in chain.branches if chain.is_calm(name) for line in ("up", "cut")]
 
 
@@ -49,11 +47,7 @@ def execute(chain, name, line):
             chain.record.violations.append(f"P7: exec reports {row}")
 
 
-def _calm_branches_with_input(chain):
-    return _calm_branches(chain) if chain.offers("exec", "--stdin") else []
-
-
-@step(_calm_branches_with_input)
+@step(_calm_branches)
 def pipe_through(chain, name, line):
     """Data that passes through a command comes back exactly, or the command fails."""
     text = os.urandom(FILE_BYTES // 4).hex()

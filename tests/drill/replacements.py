@@ -9,8 +9,7 @@ WAIT_S = 60
 
 
 def _calm_branches(chain):
-    names = chain.branches if chain.offers("apply", "--urgent") else ()
-    return [(name,) for name in names if chain.is_calm(name)]
+    return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
 def _run_only(chain, name, role="", release=""):

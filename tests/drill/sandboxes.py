@@ -11,8 +11,6 @@ IS_CONFINED = "grep -q 'NoNewPrivs:.1' /proc/self/status && ! test -w /etc"
 
 
 def _calm_branches(chain):
-    if '"read_only_system"' not in chain.run("schema").stdout:
-        return []
     return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 

@@ -9,8 +9,6 @@ SETTLE_S = 60.0
 
 
 def _powered_servers(chain):
-    if not chain.offers("services", "--local"):
-        return []
     return [
         (name, server)
         for name, branch in chain.branches.items()

@@ -27,8 +27,7 @@ def _expect(chain, version):
 
 
 def is_possible(chain):
-    is_frozen = time.monotonic() < chain.notes.get("frozen", 0)
-    return chain.offers("apply", "--app") and not is_frozen
+    return time.monotonic() >= chain.notes.get("frozen", 0)
 
 
 def add_application(chain):
@@ -81,7 +80,7 @@ def _grant(chain):
     chain.signs_token = chain.must("admin", "token", "create", "signs-ci", *scopes).strip()  # a restore may lose it
 
 
-@step(lambda chain: [()] if is_possible(chain) and chain.offers("admin token create", "deploy:") else [])
+@step(lambda chain: [()] if is_possible(chain) else [])
 def release_signs_with_their_token(chain):
     """The team's token releases the signs, but can neither start nor undo the waiting release of the shop."""
     add_application(chain)

@@ -12,8 +12,6 @@ DELIVERY_S = 120
 
 
 def _choices(chain):
-    if not chain.offers("kv put", "--site"):
-        return []
     return [(name, fault) for name in chain.branches if chain.is_calm(name) for fault in ("none", "cut")]
 
 

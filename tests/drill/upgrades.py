@@ -18,7 +18,7 @@ def _build(chain):
 
 def _unmanaged(chain):
     """The drill has no network, so it needs the wheels that `make dist` or the soak has downloaded."""
-    is_possible = chain.offers("upgrade", "rollback") and release_builds.has_wheels()
+    is_possible = release_builds.has_wheels()
     return [words for words in faults.running_servers(chain) if is_possible and words[0] not in chain.launchers]
 
 
@@ -45,7 +45,7 @@ def upgrade(chain, timing=("--now", "--timeout", "3m")):
         result(chain.run("upgrade", _build(chain), *timing, "--stage-time", "2s", "--yes"))
 
 
-@step(lambda chain: [()] if chain.launchers and chain.offers("upgrade", "refresh") else [])
+@step(lambda chain: [()] if chain.launchers else [])
 def refresh_workers(chain):
     with changes.requested(chain) as result:
         changes.plain(chain)

@@ -114,12 +114,7 @@ def back_up(chain):
     folder.mkdir()
     (chain.root / "passphrase").write_text("the passphrase of the drill\n", encoding="utf-8")
     secret = ("--passphrase-file", "passphrase")
-    if chain.offers("backup create", "--passphrase-file"):
-        chain.must("backup", "create", "-o", folder / "archive", *secret)
-    else:
-        chain.must("server", "export-keys", "-o", folder / "keys", *secret, on=chains.COORDINATOR)
-        chain.must("store", "snapshot", "-o", folder / "store", on=chains.COORDINATOR)
-        shutil.copytree(chain.root / chains.COORDINATOR / "artifacts", folder / "artifacts")
+    chain.must("backup", "create", "-o", folder / "archive", *secret)
     chain.notes["backup"] = folder
 
 
@@ -146,21 +141,7 @@ def restore(chain):
     chain.notes.pop("undo", None)
     chain.power_off(chains.COORDINATOR)
     shutil.rmtree(data)
-    if (folder / "archive").exists():
-        chain.must(
-            "server",
-            "restore",
-            folder / "archive",
-            *secret,
-            "--listen",
-            "40s",
-            "--yes",
-            on=chains.COORDINATOR,
-        )
-    else:
-        chain.must("server", "import-keys", folder / "keys", *secret, on=chains.COORDINATOR)
-        chain.must("store", "recover", "--snapshot", folder / "store", "--yes", on=chains.COORDINATOR)
-        shutil.copytree(folder / "artifacts", data / "artifacts", dirs_exist_ok=True)
+    chain.must("server", "restore", folder / "archive", *secret, "--listen", "40s", "--yes", on=chains.COORDINATOR)
     chain.power_on(chains.COORDINATOR)
     chain.wait_for_head_office()
     time.sleep(promises.NOTICE_S)

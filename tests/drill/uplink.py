@@ -4,7 +4,7 @@ from tests.drill import changes
 from tests.drill.steps import step
 
 
-@step(lambda chain: [()] if chain.offers("compile", "--context") and not chain.uplink else [])
+@step(lambda chain: [()] if not chain.uplink else [])
 def limit_uplink(chain):
     """The branches take turns to download this release and all later ones."""
     chain.uplink = "1Mbit"

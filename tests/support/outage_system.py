@@ -159,13 +159,15 @@ class System:
 
     within_s = conditions.EFFECT_S
     """The deadline of each step of the start."""
+    sites: Mapping[str, str] = SITES
 
     def __init__(self, small: Mapping[str, int], planted: str = "", *, in_etcd: bool = False) -> None:
         """`small` names servers with a disk of their own, of so many MiB; `planted` is run by every Python there."""
         self.etcd: etcd_cluster.Cluster | None = None
         self.in_etcd = in_etcd
-        self.network = store_network.Network([*SITES, OPERATOR])
-        places = {name: addresses.ServerAddress(name, site, self.network.hosts[name]) for name, site in SITES.items()}
+        self.network = store_network.Network([*self.sites, OPERATOR])
+        hosts = self.network.hosts
+        places = {name: addresses.ServerAddress(name, site, hosts[name]) for name, site in self.sites.items()}
         self.world = cluster.World(places)
         self.small = small
         if planted:

@@ -14,7 +14,7 @@ import tempfile
 
 from bench.demo import cluster
 from tests.drill import network
-from tests.drill.keys import play, replicas, restores
+from tests.drill.keys import play, replicas, restores, wrong_values
 from tests.drill.keys import system as systems
 from tests.support import installation, outage_system, seeds
 
@@ -27,10 +27,11 @@ def main():
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
     parser.add_argument("--only-restores", action="store_true", help="only play the restores with which a drill ends")
     parser.add_argument("--replicas", action="store_true", help="instead, change the settings of replicas with turns")
+    parser.add_argument("--wrong-values", action="store_true", help="instead, write wrong values at ten branches")
     parser.add_argument(
         "--program",
         type=pathlib.Path,
-        help="the `tiercast` of a release since 0.7.0, with its `python` beside it; the default is the checkout's",
+        help="the `tiercast` of a release since 0.12.0, with its `python` beside it; the default is the checkout's",
     )
     parser.add_argument("--report", type=pathlib.Path, help="a file for the counts and violations, as JSON")
     options = parser.parse_args()
@@ -38,12 +39,8 @@ def main():
     network.restart_in_own_namespaces()
     subprocess.run(["mount", "--mkdir", "-t", "tmpfs", "none", "/run/netns"], check=True)
     cluster.command = lambda: str(program)
-    version = subprocess.run([program, "--version"], check=True, capture_output=True, text=True).stdout
-    systems.System.is_current = "0.7.0" not in version
-    systems.System.has_schemas = systems.System.is_current and "0.8.0" not in version
-    systems.System.has_owned_folders = systems.System.has_schemas and "0.9.0" not in version
-    systems.System.has_local_reports = systems.System.has_owned_folders and "0.10.0" not in version
-    systems.System.keeps_etcd_streams = systems.System.is_current and "0.8.0" not in version
+    if options.wrong_values:
+        return _write_wrong_values(program)
     print(f"seed {options.seed}", flush=True)
     with systems.System({}, in_etcd=options.etcd) as system:
         outage_system.enter(system.network.space(outage_system.OPERATOR))
@@ -53,9 +50,9 @@ def main():
             drill.violations, drill.counts["requests to replicas"] = turns.violations, turns.requests
         elif not options.only_restores:
             drill.play(options.seconds)
-        if system.etcd is not None and restores.is_supported(version) and not drill.violations:
+        if system.etcd is not None and not drill.violations:
             drill.violations += restores.play(system, options.seed)
-        if restores.is_supported(version) and not (drill.violations or options.replicas):
+        if not (drill.violations or options.replicas):
             drill.violations += restores.play_with_expiring_keys(system)
         print(", ".join(f"{name}: {count}" for name, count in drill.counts.items()), *drill.violations, sep="\n")
         if drill.violations:
@@ -63,6 +60,15 @@ def main():
     if options.report:
         report = {"counts": drill.counts, "violations": drill.violations}
         options.report.write_text(json.dumps(report), encoding="utf-8")
+    return 1 if drill.violations else 0
+
+
+def _write_wrong_values(program):
+    with wrong_values.System({}) as system:
+        outage_system.enter(system.network.space(outage_system.OPERATOR))
+        (drill := wrong_values.Drill(system, program.with_name("python"))).play()
+        if drill.violations:
+            print(*drill.violations, f"the logs are in {_keep_logs(system.world.root)}", sep="\n")
     return 1 if drill.violations else 0
 
 

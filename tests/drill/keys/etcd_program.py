@@ -114,9 +114,8 @@ async def run(settings):
             channel = await stack.enter_async_context(grpc.aio.secure_channel(address, credentials, _OPTIONS))
             clients.append(Client(name, channel, settings["token"]))
             await clients[-1].start()
-            if settings["has_lock_service"]:
-                contenders.append(etcd_locks.Contender(lock, name, channel, settings["token"]))
-                await contenders[-1].start()
+            contenders.append(etcd_locks.Contender(lock, name, channel, settings["token"]))
+            await contenders[-1].start()
         tasks = [asyncio.create_task(one.repeat(work)) for one in clients for work in (one.write, one.watch, one.renew)]
         tasks += [asyncio.create_task(one.run()) for one in contenders]
         while not (folder / "etcd-stop").exists():

@@ -22,7 +22,7 @@ SYNC_S = (0.2, 0.5, 1.0, 5.0, 1000.0)
 SLOW_S = (8.0, 15.0)
 WEB_PORT = 8443
 SAFE_TTL_S = 10  # a lock with this TTL outlasts a planned change
-REFUSED, UNCONFIRMED = 4, 6  # exit codes
+REFUSED = 4  # the exit code
 
 
 def _active_server(system):
@@ -45,8 +45,7 @@ def _kill(system, process):
 
 def restart(kind, system, rng):
     role, _server = _choose(system, rng, kind)
-    codes = {0} if system.is_current else {0, UNCONFIRMED}
-    system.wait(lambda: system.world.run("restart", role).code in codes, f"a restart of {role}")
+    system.wait(lambda: not system.world.run("restart", role).code, f"a restart of {role}")
 
 
 def restart_server(system, _rng):
@@ -91,8 +90,6 @@ def cut_power(system, _rng):
 
 def replace_member(system, _rng):
     """The active coordinator's machine loses its disk. Its member of etcd is not affected."""
-    if "--replace" not in system.run("token", "create", "--help").out:  # an earlier release
-        return
     server = _active_server(system)
     directory = system.world.directory(server)
     system.world.cut_power([server])
@@ -114,8 +111,6 @@ def shrink_and_grow(system, rng):
     """The cluster shrinks to c1, and grows to three coordinators again. Neither change may fail a call of a default
     client or cost it a lock. The pauses are only printed, because they depend on the load.
     """
-    if "--remove-coordinators" not in system.run("apply", "--help-all").out:  # an earlier release
-        return
     with system.document.with_suffix(".resizing").open("ab", buffering=0) as file:
         file.write(b"x")
         fcntl.flock(file, fcntl.LOCK_EX)  # waits for the programs' last applies
@@ -181,8 +176,6 @@ def cut_off_web_role(system, rng):
 def restore_copy(system, rng):
     """On the operator's machine, an ordinary restore is refused, and an isolated copy serves the backup's keys."""
     world, address, value = system.world, system.network.hosts[outage_system.OPERATOR], str(rng.random())
-    if "--isolated" not in world.run("server", "restore", "--help").out:
-        return  # a release before 0.9.0
     (world.root / "passphrase").write_text("words for the archive\n", encoding="utf-8")
     archive, directory = (f"{value}.tcb", "--passphrase-file", "passphrase"), ("--dir", str(world.directory("copy")))
     system.wait(

@@ -44,7 +44,7 @@ class Drill:
         self.system, self.python, self.seed, self.is_short = system, python, seed, is_short
         self.folder = system.world.root / "programs"
         self.balancers = [balancers.Balancer(system, machine) for machine in ("n1", outage_system.OPERATOR)]
-        self.readers = settings_readers.Readers(system, python, self.folder) if system.has_schemas else None
+        self.readers = settings_readers.Readers(system, python, self.folder)
         self.programs, self.violations, self.counts = {}, [], collections.Counter()
         self.outages = []
         """The name and the start of each fault, and the time at which the system had recovered."""
@@ -64,10 +64,8 @@ class Drill:
             time.sleep(seconds * CALM_SHARE)
             self._stop_etcd_clients()
             self._check_levels(*before)
-            if self.system.is_current:
-                self._revert_and_read_histories()
-            if self.system.has_schemas:
-                self.violations += schemas.configure(self.system)
+            self._revert_and_read_histories()
+            self.violations += schemas.configure(self.system)
             self._check_journals()
         except conditions.NotReachedError as error:
             self.violations.append(str(error))
@@ -77,10 +75,9 @@ class Drill:
             for balancer in self.balancers:
                 balancer.close()
         self._check_requests()
-        if self.readers:
-            self.violations += self.readers.violations()
-            self.counts.update({"confirmed applies": len(self.readers.successes)})
-            self.counts.update({"rejected applies": self.readers.rejections})
+        self.violations += self.readers.violations()
+        self.counts.update({"confirmed applies": len(self.readers.successes)})
+        self.counts.update({"rejected applies": self.readers.rejections})
         if self._by_site:
             self.violations += self._by_site.violations()
             self.counts["changes of labels and sections"] = self._by_site.changes
@@ -97,19 +94,17 @@ class Drill:
             settings = {"name": name, "server": server, "seed": self.seed, "folder": str(self.folder)}
             settings |= {"directory": str(world.directory(server)), "document": str(self.system.document)}
             settings["pause_s"] = SHORT_PAUSE_S if self.is_short else 0
-            settings["token"] = self.system.add_account(name) if self.system.is_current else ""
+            settings["token"] = self.system.add_account(name)
             (file := self.folder / f"{name}.json").write_text(json.dumps(settings), encoding="utf-8")
             source = pathlib.Path(__file__).with_name("program.py")
             world.launch(name, [*world.inside[machine], str(self.python), "-B", str(source), str(file)])
             self.programs[name] = world.helpers[-1]
         for balancer in self.balancers:
             balancer.start()
-        if self.readers:
-            self.readers.start()
-            self.readers.follow("start")
-        if self.system.has_local_reports:
-            self._by_site = site_values.Folder(self.system)
-            self._by_site.start()
+        self.readers.start()
+        self.readers.follow("start")
+        self._by_site = site_values.Folder(self.system)
+        self._by_site.start()
         self._wait_for_recovery("start")
         for balancer in self.balancers:
             balancer.open()
@@ -120,7 +115,6 @@ class Drill:
             "endpoints": {name: f"{system.network.hosts[name]}:{systems.ETCD_PORT}" for name in outage_system.MICS},
             "ca": (world.directory("n1") / "identity" / "ca.pem").read_text(encoding="utf-8"),
             "token": system.add_account("etcd"),
-            "has_lock_service": system.keeps_etcd_streams,  # both came with the same release
             "folder": str(self.folder),
         }
         (file := self.folder / "etcd.json").write_text(json.dumps(settings), encoding="utf-8")
@@ -138,7 +132,7 @@ class Drill:
         for kind in ("watch", "renewal"):
             count = self._etcd_status()["survived"].get(kind, 0)
             self.counts[f"failovers that an etcd {kind} survived"] = count
-            if not count and self.system.keeps_etcd_streams:
+            if not count:
                 self.violations.append(f"no etcd client kept the stream of its {kind} through a failover")
 
     def _statuses(self):
@@ -163,7 +157,7 @@ class Drill:
         system.wait(lambda: not stuck(), lambda: f"these workloads finish a round: {stuck()}")
 
     def _inject_faults(self, seconds):
-        applied = rewinds.Folder(self.system) if self.system.has_schemas else None
+        applied = rewinds.Folder(self.system)
         rng, end = random.Random(self.seed), time.monotonic() + seconds
         chosen = faults.FAULTS if self.is_short else faults.FAULTS | faults.SLOW_DISKS | faults.PROCEDURES
         while True:
@@ -172,20 +166,19 @@ class Drill:
                     return
                 self._say(name)
                 stamp = f"fault{len(self.outages)}"
-                runs_commands = self.system.has_schemas and (not self.is_short or name in SHORT_COMMANDS)
-                if runs_commands and self._by_site:
+                runs_commands = not self.is_short or name in SHORT_COMMANDS
+                if runs_commands:
                     self._by_site.relabel()
                 self.system.write_document(stamp)
                 folder = applied.apply(stamp) if runs_commands else None
-                deploys = self.system.has_owned_folders and (not self.is_short or name == SHORT_DEPLOYMENT)
+                deploys = not self.is_short or name == SHORT_DEPLOYMENT
                 with self.readers.deploying() if deploys else contextlib.nullcontext():
                     self.outages.append([name, time.monotonic(), float("inf")])
                     chosen[name](self.system, rng)
                     self._wait_for_recovery(stamp)
                     self.outages[-1][2] = time.monotonic()
-                if self.readers:
-                    self.readers.follow(stamp)
-                if runs_commands and self._by_site:
+                self.readers.follow(stamp)
+                if runs_commands:
                     self._by_site.follow(stamp)
                 self.counts["faults"] += 1
                 if runs_commands:

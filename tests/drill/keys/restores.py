@@ -7,7 +7,6 @@ import contextlib
 import json
 import os
 import random
-import re
 import threading
 
 import tiercast
@@ -20,11 +19,6 @@ COMMAND = "tiercast store recover"
 OFFLINE = "n2"
 TTL_S = 86400
 REFUSED_COMMANDS = (("kv", "get", f"{PREFIX}key"), ("kv", "put", f"{PREFIX}key", "refused"), ("kv", "usage"))
-
-
-def is_supported(version):
-    """Return whether a release, given by its `--version`, remembers a restore."""
-    return tuple(map(int, re.search(r"(\d+)\.(\d+)", version).groups())) >= (0, 12)
 
 
 def _stop(system, *servers):

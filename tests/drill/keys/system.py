@@ -40,17 +40,12 @@ class System(outage_system.System):
     """The methods that send requests must be called in the operator's network."""
 
     within_s = PATIENCE_S
-    is_current = True
-    has_schemas = True
-    """False for release 0.7.0, which rejects `stop.delay` and `keys.history`, and cannot confirm every restart."""
     has_owned_folders = True
     """False for the releases up to 0.9.0, whose programs acknowledge no settings either."""
     has_local_reports = True
     """False for the releases up to 0.10.0, in which the programs that read a server's copy do not acknowledge."""
     country = "de"
-    """The label of the branch. Values by site came with the same release as those acknowledgements."""
-    keeps_etcd_streams = True
-    """False for the releases up to 0.8.0, whose standbys close their connections in a failover."""
+    """The label of the branch."""
 
     @property
     def document(self):
@@ -71,14 +66,14 @@ class System(outage_system.System):
             "command": [os.path.realpath(sys.executable), "-IS", "{files}/shop.py", "{address}"],
             "files": {"shop.py": {"text": SHOP, "placeholders": False}},
             "ready": {"tcp": SHOP_PORT},
-            **({"stop": {"delay": "1s"}} if self.is_current else {}),
+            "stop": {"delay": "1s"},
         }
         document = {
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
-            "keys": {"publish": ["flags/"], "report": ["status/{site}/{server}/"],
-            "outbox": ["sales/{site}/{server}/"], **({"history": RECORDED_PREFIXES} if self.is_current else {})},
+            "keys": {"publish": ["flags/", "live/", "till/"], "report": ["status/{site}/{server}/"],
+            "outbox": ["sales/{site}/{server}/"], "history": RECORDED_PREFIXES},
             "templates": {"shop": {"type": "process", "params": shop}},
             "sites": {"central": {"type": "master_communication", "domains": ["acme"]},
             "north": {"type": "communication", "domains": ["branch"]}},
@@ -86,8 +81,7 @@ class System(outage_system.System):
             "roles": roles,
             "structure": {"central": head_office, "north": {"n1": ["ic1", "shop1"], "n2": ["ic2", "shop2"]}},
         }  # fmt: skip
-        document["keys"] |= schemas.SECTION if self.has_schemas else {}
-        document["keys"]["publish"] += ["live/", "till/"] if self.has_local_reports else []
+        document["keys"] |= schemas.SECTION
         document["sites"]["north"]["labels"] = {"country": self.country}
         draft = self.document.with_suffix(".draft")
         draft.write_text(json.dumps(document), encoding="utf-8")
