@@ -9,6 +9,7 @@ Invariant: the audit log records the rollback under the name `local root`, even 
 
 import msgspec
 
+from coordinator.keys.outbox import backlogs
 from coordinator.releases.revisions import progress_views
 from coordinator.releases.rollout import submit
 from coordinator.request import context, rollout_history
@@ -28,7 +29,7 @@ class RollbackResult(msgspec.Struct, frozen=True):
     """The revision whose document is restored."""
 
 
-async def rollback(ctx: context.RequestContext, request: base.Rollback) -> RollbackResult:
+async def rollback(ctx: context.RequestContext, request: base.Rollback, strand: tuple[str, ...] = ()) -> RollbackResult:
     """Roll the configuration back on behalf of the user `local root`. Raises the same errors as `submit.rollback`."""
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.RequestOrigin(local=True)
@@ -37,6 +38,8 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Rollb
         request, to=request.to or rollout_history.default_rollback_revision(ctx), replace=True
     )
     try:
+        if not request.dry_run and (document := await ctx.document(resolved_request.to)) is not None:
+            backlogs.check_removals(ctx, document, strand)
         return RollbackResult(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)
     except errors.TiercastError as refused:
         if not request.dry_run and ctx.step_down_reason is None and not ctx.recovery:

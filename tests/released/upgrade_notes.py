@@ -39,6 +39,7 @@ REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mod
 CHANGED_DEFAULTS = {
     ".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true",
     ".settings_turns: bool, default false": ".settings_turns: bool or null, default null",
+    '.value: str, default ""': ".value: str or null, default null",
 }
 """The lines of released formats whose unsafe default has changed, with their successors."""
 REMOVED_FORMATS = (

@@ -139,7 +139,7 @@ def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | N
     console = session.current()
     dump = _read(console.stdin) if source == "-" else _read_file(source)
     if not (dump.values or dump.skipped or dump.folders):
-        dump.warnings.append("the file contains no keys")
+        raise errors.UsageError("the file contains no keys", hint="check that the export has succeeded")
     for text in (*dump.notes, *(f"warning: {warning}" for warning in dump.warnings)):
         console.message(text)
     code = exits.Exit.INVALID if dump.has_invalid_keys else exits.Exit.OK

@@ -274,11 +274,16 @@ def _describe_target(
     outcomes = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
     numbers = {one.version.revision for one in releases.one_per_release(revisions)}
     line = f"revision {before} ({outcomes.get(before, 'unknown')})"
-    good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
-    same = {revision.version.revision: "the same document" for revision in good if revision.digest == active.digest}
+    good = {
+        one.version.revision: "the same document"
+        if one.digest == active.digest
+        else f"a program failed with it; `--to {one.version.revision}` restores it"
+        for one in revisions
+        if one.outcome in {"converged", "reached"}
+    }
     skipped = [
         f"{n} ({reason})"
-        for n, reason in (outcomes | same).items()
+        for n, reason in (outcomes | good).items()
         if n in numbers and before < n < active.version.revision
     ]
     return f"{line}; skipped: {', '.join(skipped)}" if chosen and skipped else line

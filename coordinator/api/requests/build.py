@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator.api.requests import parameters
 from tiercast import errors
-from tiercast.api import base, routes, views
+from tiercast.api import base, kv, routes, views
 from tiercast.common import durations, limits
 
 CURSOR_CHARACTERS = 400  # names of a site, a server and a node with separators
@@ -35,7 +35,22 @@ def request(route: routes.Route, parts: parameters.RequestParts) -> msgspec.Stru
         )
         if isinstance(value, base.Source) and not (is_optional and value == base.Source()):
             _require_one_source(value)
+    _require_values(decoded, parts.body)
     return _with_idempotency_key(parts, _with_if_match(parts, decoded))
+
+
+def _require_values(decoded: msgspec.Struct, body: bytes) -> None:
+    """Reject a put without `value`, which is how a JSON library writes an undefined variable."""
+    puts = []
+    if isinstance(decoded, kv.Put) and not decoded.value:
+        puts = [msgspec.json.decode(body)]
+    elif isinstance(decoded, kv.Txn) and any(
+        one.op == "put" and not one.value for one in (*decoded.success, *decoded.failure)
+    ):
+        written = msgspec.json.decode(body)
+        puts = [one for name in ("success", "failure") for one in written.get(name, ()) if one["op"] == "put"]
+    if any("value" not in one for one in puts):
+        raise errors.UsageError("a put has no value", hint='for an empty value, write "value": ""')
 
 
 @functools.cache

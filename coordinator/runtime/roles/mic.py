@@ -605,11 +605,11 @@ class MicRole:
         """
         return (await login.reset_administrator(self._leader_context(), name, password)).detail
 
-    async def _rollback(self, request: base.Rollback) -> local_rollback.RollbackResult:
+    async def _rollback(self, request: base.Rollback, strand: tuple[str, ...]) -> local_rollback.RollbackResult:
         """Roll the configuration back for a control-socket request. Raises `NoCoordinatorError` if this coordinator
         is a standby.
         """
-        return await local_rollback.rollback(self._leader_context(), request)
+        return await local_rollback.rollback(self._leader_context(), request, strand)
 
     async def _get_rollout_state(self, request: base.WaitRollout) -> base.RolloutView:
         """Return the state of a rollout for a control-socket request. Raises `NoCoordinatorError` if this

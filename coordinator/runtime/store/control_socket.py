@@ -62,6 +62,8 @@ class ControlRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The name of the administrator whose password is reset."""
     password: str = ""
     back: base.Rollback | None = None
+    strand: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The servers that the rollback may remove despite their undelivered outbox entries."""
     awaited: base.WaitRollout | None = None
     members: dict[names.ServerName, str] = {}
     """The address of each future store member, by server name."""
@@ -102,7 +104,7 @@ class Handlers(msgspec.Struct, frozen=True):
     """Starts a rotation of the CA or the signing key, or only returns the progress of the current one."""
     reset: Callable[[str, str], Awaitable[str]]
     """Sets the password of an administrator of the master domain, given the name and the password."""
-    rollback: Callable[[base.Rollback], Awaitable[local_rollback.RollbackResult]]
+    rollback: Callable[[base.Rollback, tuple[str, ...]], Awaitable[local_rollback.RollbackResult]]
     rollout: Callable[[base.WaitRollout], Awaitable[base.RolloutView]]
     raised: Callable[[], Awaitable[int]]
     """Raises the store's feature level and returns it."""
@@ -176,7 +178,7 @@ async def _execute(served: Handlers, ask: ControlRequest) -> ControlResponse:  #
         case "reset-admin":
             return ControlResponse(member=member, told=await served.reset(ask.name, ask.password))
         case "rollback" if ask.back is not None:
-            return ControlResponse(member=member, undone=await served.rollback(ask.back))
+            return ControlResponse(member=member, undone=await served.rollback(ask.back, ask.strand or ()))
         case "rollout" if ask.awaited is not None:
             return ControlResponse(member=member, rollout=await served.rollout(ask.awaited))
         case "rotation" | "rotate-ca" | "rotate-keys":

@@ -68,7 +68,7 @@ class LocalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str = ""
     prefix: bool = False
     write: local_writes.Kind | None = None
-    value: str = ""
+    value: str | None = None
     encoding: kv.Encoding = ""
     """The encoding of `value`."""
     wait_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
@@ -302,7 +302,9 @@ class LocalViewServer:
         writes = self._writes
         if writes is None or self._keys is None or request.write is None or request.prefix:
             raise errors.UsageError("this socket cannot write the requested keys")
-        value = local_writes.decode_value(request.value, request.encoding)
+        if request.value is None and request.write != "delete" and request.entries is None and not request.stored:
+            raise errors.UsageError(f"a {request.write} has no value", hint='for an empty value, write "value": ""')
+        value = local_writes.decode_value(request.value or "", request.encoding)
         allowed = (b"",) if uid is None else self._keys.granted_prefixes(uid)
         if request.entries is not None:
             await _send(stream, await writes.send_many(request.key, _parse_batch_entries(request), allowed))
@@ -349,7 +351,7 @@ def _parse_single_send(data: bytes) -> LocalRequest | None:
 
 def _parse_entry(key: str, data: bytes) -> tuple[bytes, log.SendIdentity] | None:
     request = _parse_single_send(data)
-    if request is None or request.key != key:
+    if request is None or request.key != key or request.value is None:
         return None
     return local_writes.decode_value(request.value, request.encoding), log.SendIdentity(request.id, request.request)
 

@@ -278,7 +278,10 @@ def test_the_test_suite_of_the_manual_passes_although_the_user_has_another_syste
 
 
 def test_the_server_of_a_test_suite_is_not_discovered_and_stops_when_the_suite_is_killed(user):
-    program = "import tiercast.testing\nwith tiercast.testing.server():\n print(flush=True); input()"
+    program = (
+        "import dataclasses, tiercast.testing\nwith tiercast.testing.server() as client:\n"
+        " client.settings('empty/', dataclasses.make_dataclass('Shop', [('size', int, 1)])); print(flush=True); input()"
+    )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(
         [installation.python(), "-c", program], env=user.environment, cwd=user.root, **pipes

@@ -333,7 +333,8 @@ def test_a_server_that_was_removed_while_offline_tells_its_backlog_before_it_lea
         "a2 is parked",
         120,
     )
-    leaving = at(world, "a2", "server", "leave", code=exits.Exit.USAGE)
+    leaving = at(world, "a2", "server", "leave", "--yes", code=exits.Exit.CONFLICT)
     assert "a2 has not delivered 1 entry" in str(leaving)
+    at(world, "a2", "server", "leave", "--strand", code=exits.Exit.USAGE)  # only the confirmation is missing
     assert "outbox_backlog_entries 1" in at(world, "a2", "server", "metrics").out
     assert "a2 has not delivered 1 entry" in world.run("server", "expel", "a2").stderr

@@ -155,8 +155,9 @@ def _reexec_without_token(line: str) -> None:
 
 @click.command()
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation; required without a terminal.")
+@click.option("--strand", is_flag=True, help="Leave even if the outbox has undelivered entries.")
 @command_group.dir_option
-def leave(directory: str | None, *, yes: bool) -> None:
+def leave(directory: str | None, *, yes: bool, strand: bool) -> None:
     """Remove this server from the system permanently. The command stops the worker processes, notifies the
     coordinator and deletes the server's identity.
     """
@@ -170,8 +171,11 @@ def leave(directory: str | None, *, yes: bool) -> None:
             f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be "
             "shown as not installed"
         )
-    if report.backlog:
-        _print(f"warning: {report.backlog}; the server cannot deliver them after it has left")
+    if report.backlog and not (strand or leave_system.saved_response(layout)):
+        raise errors.RefusedError(
+            f"{report.backlog}; the server cannot deliver them after it has left",
+            hint="wait until everything is delivered, or add --strand to leave the entries on this disk",
+        )
     if not yes:
         if not sys.stdin.isatty():
             raise errors.UsageError(

@@ -12,6 +12,7 @@ import sys
 import threading
 
 import click
+import msgspec
 
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
@@ -68,10 +69,16 @@ class WaitLevel(enum.StrEnum):
     help="Stop waiting after this time (90s, 5m); the rollout continues.",
 )
 @click.option("-m", "message", default="", help="Record this reason with the revision.")
+@click.option(
+    "--strand",
+    multiple=True,
+    metavar="SERVER",
+    help="Remove this server despite undelivered outbox entries. Can be repeated.",
+)
 @command_group.dir_option
 def rollback(  # noqa: PLR0913 one parameter per option
     *, local: bool, to: int | None, yes: bool, dry_run: bool, level: str, timeout: str, message: str,
-    directory: str | None
+    directory: str | None, strand: tuple[str, ...]
 ) -> int:  # fmt: skip
     """Undo the last change when no administrator can connect.
 
@@ -104,7 +111,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
     request = api_base.Rollback(
         to=planned.to, if_revision=base.revision, if_generation=base.generation, message=message
     )
-    applied = client.rollback(request).applied
+    applied = client.rollback(request, tuple(name for one in strand for name in one.split(","))).applied
     new = applied.version.revision
     _print_message(
         f"revision {new} is active and restores revision {planned.to}; rollout "
@@ -134,11 +141,11 @@ class _ControlClient:
     def __init__(self, path: str) -> None:
         self._path = path
 
-    def rollback(self, request: api_base.Rollback) -> local_rollback.RollbackResult:
+    def rollback(self, request: api_base.Rollback, strand: tuple[str, ...] = ()) -> local_rollback.RollbackResult:
         """Ask the coordinator to roll the configuration back, and return the result. Raises `TiercastError` if the
         coordinator rejects the request or is not running on this machine.
         """
-        answer = self._request(control_socket.ControlRequest("rollback", back=request))
+        answer = self._request(control_socket.ControlRequest("rollback", back=request, strand=strand or msgspec.UNSET))
         assert answer.undone is not None, "a successful response must contain the result"
         return answer.undone
 

@@ -38,9 +38,9 @@ def _replace_with_zero(name: str, value: object, zero: float) -> object:
         return zero
     hint = f"store a number, or give the filter a default, as in `{name}(0)`"
     if value is None:
-        template_warnings.record(f"converts a missing value to 0{rendering.cause_of_none}", hint)
+        template_warnings.record(f"converts a missing value to 0{rendering.cause_of_none}", hint, is_mistake=True)
     elif isinstance(value, str) and not value.strip():
-        template_warnings.record("converts an empty text to 0", hint)
+        template_warnings.record("converts an empty text to 0", hint, is_mistake=True)
     else:
         template_warnings.record(f"converts {_describe(value)} to 0, because it is not a number", hint, is_mistake=True)
         if rendering.rejects_wrong_numbers:

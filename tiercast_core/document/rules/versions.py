@@ -205,8 +205,10 @@ def user_obstacles(
         servers = {one.server for one in roles if one.server}
         effect = text.format(wording.listing(sorted({one.name for one in roles})))
         message = f"{effect}, because an older version of Tiercast runs on {format_servers(servers, older)}"
-        steps = (upgrade_advice(servers, older),) if is_connected else ()
-        yield change_rules.Obstacle("D13", effect, message, steps, forbids=is_connected)
+        steps: tuple[str, ...] = (upgrade_advice(servers, older),) if is_connected else ()
+        if becomes_root := text == _IGNORES_DEFAULT_USER:
+            steps += ("give the program a `user`",)
+        yield change_rules.Obstacle("D13", effect, message, steps, forbids=is_connected or becomes_root)
 
 
 def format_servers(servers: Iterable[names.ServerName], older: Older) -> str:

@@ -356,7 +356,7 @@ def _check_removal_limit(_ctx: context.RequestContext, proposal: request.Proposa
 
 
 def _check_outboxes_delivered(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """A local rollback and an adoption cannot name a server in `--strand`, so their plans only warn."""
+    """A local rollback has its own check. An adoption only repeats removals that were checked before the recovery."""
     if not proposal.caller.entry.local and proposal.request.adopted is None:
         migration = proposal.running and proposal.running.migration
         backlogs.check_removals(

@@ -35,6 +35,14 @@ def test_files_can_be_uploaded_as_json() -> None:
     assert uploaded == base.Upload((base.File("a.yaml", DOCUMENT),), "why")
 
 
+def test_a_put_needs_a_value_even_if_that_is_empty() -> None:
+    assert built("KV_PUT", given({"key": "a", "value": ""})).key == "a"
+    assert built("KV_TXN", given({"success": [{"op": "put", "key": "a", "value": ""}, {"op": "get", "key": "a"}]}))
+    for verb, body in (("KV_PUT", {"key": "a"}), ("KV_TXN", {"failure": [{"op": "put", "key": "a"}]})):
+        with pytest.raises(errors.UsageError, match="no value"):
+            built(verb, given(body))
+
+
 def test_the_document_itself_can_be_uploaded() -> None:
     assert built("UPLOAD", raw(query={"name": "a.yaml", "message": "why"})) == base.Upload(
         (base.File("a.yaml", DOCUMENT),), "why"

@@ -11,6 +11,7 @@ import pytest
 from coordinator.keys.outbox import backlogs, former_prefixes, service, untaken
 from coordinator.keyspace import transactions
 from coordinator.request import server_requests
+from coordinator.runtime import local_rollback
 from coordinator.state import key_history
 from coordinator.status.problems import of_sites
 from coordinator.store import commands
@@ -286,6 +287,18 @@ async def test_the_removal_of_an_offline_server_is_rejected_because_it_may_have_
             system.back()
         code, answer = await remove(system, "n2", strand=("n2",) if remedy == "strand" else ())
         assert code == "", answer
+
+
+async def test_a_local_rollback_removes_a_server_that_may_have_a_backlog_only_with_strand():
+    async with running() as system:
+        ctx, whole = system.at.ctx, system.at.ctx.state.document
+        assert (await remove(system, "n2", strand=("n2",)))[0] == ""
+        back = base.Rollback(to=ctx.state.version.revision)
+        assert (await system.world.apply(system.at, whole))[0] == ""
+        system.tree.leave(system.ids["n2"])
+        with pytest.raises(errors.RefusedError, match="n2"):
+            await local_rollback.rollback(ctx, back)
+        assert not (await local_rollback.rollback(ctx, back, ("n2",))).applied.unchanged
 
 
 async def test_the_removal_of_an_online_server_waits_for_its_backlog():

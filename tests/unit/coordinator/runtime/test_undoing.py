@@ -86,7 +86,7 @@ async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_publishe
 
 
 def served_by(undone: local_rollback.RollbackResult | errors.TiercastError) -> control_socket.Handlers:
-    async def rollback(_request: base.Rollback) -> local_rollback.RollbackResult:
+    async def rollback(_request: base.Rollback, _strand: tuple[str, ...]) -> local_rollback.RollbackResult:
         if isinstance(undone, errors.TiercastError):
             raise undone
         return undone

@@ -57,6 +57,10 @@ async def sender(tmp_path_factory, monkeypatch):
         tasks.cancel_scope.cancel()
 
 
+async def test_an_entry_without_a_value_is_rejected(sender):
+    assert "no value" in str(await sender.send(id="3", value=None))
+
+
 async def test_a_burst_appends_in_order_and_recognises_a_repetition(sender):
     responses = [await sender.send(id=sender_id) for sender_id in "3413"]
     assert [(int(one["id"][-10:]), one["repeated"]) for one in responses] == [

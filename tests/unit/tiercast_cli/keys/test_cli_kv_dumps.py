@@ -137,9 +137,9 @@ def test_an_exported_empty_value_draws_no_warning(cli):
 
 
 @pytest.mark.parametrize("content", [b"", [], {"header": {"revision": 1}}])
-def test_a_file_without_keys_draws_a_warning(cli, content):
+def test_a_file_without_keys_is_rejected(cli, content):
     done, _ = run_import(cli, content)
-    assert (done.exit, "warning: the file contains no keys" in done.stderr) == (0, True)
+    assert (done.exit, "the file contains no keys" in done.stderr) == (64, True)
 
 
 @pytest.mark.parametrize(

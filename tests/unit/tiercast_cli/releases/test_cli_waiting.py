@@ -201,6 +201,9 @@ def test_a_rollback_passes_over_what_failed_and_says_so(cli: terminal.Terminal) 
     assert cli.system.request(base.Verb.ROLLBACK).to == 41
     done = cli.run("rollback", "--to", "42", "--yes")
     assert "back to revision 42 (failed)" in done.stderr
+    middle = msgspec.structs.replace(middle, outcome="converged", digest=older.digest + "0")
+    cli.system.answers[base.Verb.HISTORY] = msgspec.structs.replace(known, revisions=(failed, middle, older), back=41)
+    assert "`--to 42` restores it" in cli.run("rollback", "--yes").stderr
     assert "skipped" not in done.stderr
 
 

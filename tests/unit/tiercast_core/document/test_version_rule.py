@@ -81,5 +81,6 @@ def test_naming_root_must_not_restart_a_program_in_an_old_worker_process():
 def test_a_changed_program_must_not_stay_in_a_worker_process_that_ignores_the_default_user():
     (refusal,), _ = plan_on_old_worker({"start_timeout": "1m"}, default_user="shop")
     assert "web1 would run as root" in refusal
+    assert plan_on_old_worker({"start_timeout": "1m"}, default_user="shop", connected=False)[0]
     assert plan_on_old_worker({"start_timeout": "1m"}) == [[], []]
     assert plan_on_old_worker({"nice": 1}, default_user="shop") == [[], []], "the restart replaces the process"
