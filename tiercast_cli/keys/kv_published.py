@@ -147,7 +147,8 @@ def read_local_page(
         session.current().message(describe_stale_copy(keys))
     items = tuple(msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit])
     ranged = kv.Ranged(revision=keys.revision, items=items, more=len(items) < len(keys.items))
-    return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | {"items": items, "more": ranged.more})
+    head = {"generation": keys.generation, "revision": keys.revision, "age_s": keys.age_s}
+    return ranged, msgspec.json.encode(head | {"items": items, "more": ranged.more})
 
 
 def describe_stale_copy(keys: kv.LocalKeys) -> str:
