@@ -3,7 +3,8 @@
 import msgspec
 
 from coordinator.request import context
-from coordinator.state import kept_events, keys, records
+from coordinator.state import event_log, kept_events, keys, records
+from tiercast.api import views
 
 
 async def load_log(ctx: context.RequestContext) -> kept_events.Log:
@@ -18,11 +19,22 @@ async def load_log(ctx: context.RequestContext) -> kept_events.Log:
 
 
 async def commit(ctx: context.RequestContext, change: context.Change, events: tuple[records.Event, ...]) -> None:
-    """Commit the change with its events. The caller must hold the write lock. Raises any error of the commit."""
+    """Commit the change with its events, and pass them to the clients that follow the event stream. The caller must
+    hold the write lock. Raises any error of the commit.
+    """
     log = ctx.component(kept_events.Cache).log
     if log is None or not events:  # not read yet, right after the start of this MIC
         await ctx.commit(change)
-        return
-    writes, first = kept_events.writes(log, events), log.next
-    await ctx.commit(msgspec.structs.replace(change, operations=(*change.operations, *writes)))
-    log.add_batch((first, events))
+    else:
+        writes, first = kept_events.writes(log, events), log.next
+        await ctx.commit(msgspec.structs.replace(change, operations=(*change.operations, *writes)))
+        log.add_batch((first, events))
+    if events and (journal := ctx.component(event_log.JournalState).journal):
+        for event in events:
+            journal.add(view("", event))
+        ctx.views_changed()
+
+
+def view(event_id: str, event: records.Event) -> views.Event:
+    """Return the API form of a stored event."""
+    return views.Event(id=event_id, **msgspec.structs.asdict(event))

@@ -35,7 +35,7 @@ async def list_events(
         if event.wall < request.since or (request.before and number >= request.before):
             continue  # an earlier event can have a later time, if the clock was wrong
         match = await _filter_event(ctx, request, event)
-        if match is None or not (view := _view(number, match)).concerns(request.application):
+        if match is None or not (view := change_events.view(str(number), match)).concerns(request.application):
             continue
         if len(matches) == limit:
             next_cursor = int(matches[-1].id)
@@ -103,12 +103,3 @@ def _with_summary(event: records.Event, changed: str) -> records.Event:
         applications=event.applications,
         first_revision=event.first_revision,
     )
-
-
-def _view(number: int, event: records.Event) -> views.Event:
-    return views.Event(
-        str(number), event.kind, event.wall, event.version, site=event.site, server=event.server,
-        before=event.before, now=event.now, reason=event.reason, author=event.author, message=event.message,
-        changed=event.changed, trace=event.trace, applications=event.applications,
-        first_revision=event.first_revision,
-    )  # fmt: skip

@@ -256,7 +256,7 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     id: str
     kind: str
     """The kind of event: `revision`, `rollout`, `server` or `site`. A `site` event counts the changed servers when
-    there are too many to list. Stored events have two more kinds. `stages` means that a staged rollout started,
+    there are too many to list. Commands cause further kinds. `stages` means that a staged rollout started,
     stopped, paused, resumed or was aborted, or that a revision was confirmed. `hold` means that a maintenance
     period or a freeze started or was ended early. `settings` is a step of a staged change of settings.
     """
@@ -276,9 +276,9 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     author: str = ""
     message: str = ""
     changed: str = ""
-    """A one-line summary of what a revision changed. Only events from the stored history have this field."""
+    """A one-line summary of what a revision changed. A streamed `revision` event lacks it."""
     trace: str = ""
-    """The id of the trace in which a revision was applied. Only events from the stored history have this field."""
+    """The id of the trace in which a revision was applied. A streamed `revision` event lacks it."""
     applications: tuple[str, ...] = ()
     """The applications that the event concerns, or nothing if it concerns the whole system."""
     first_revision: int = 0

@@ -192,8 +192,8 @@ def line(console: session.Session, event: views.Event) -> str:
             return f"{moment}  revision {revision} {console.coloured(clean(event.now))}: {numbers}"
         case "server" | "job":
             return f"{moment}  {past_events.format_transition(console, event)}"
-        case "settings":
-            return f"{moment}  staged change of {clean(event.reason)}"
+        case "settings" | "stages" | "hold" | "failover" | "upgrade":
+            return past_events.line(console, event)
         case "site":
             counts = states.format_counts(event.counts)
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"

@@ -31,7 +31,7 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
             console.say(msgspec.json.encode(one).decode())
         return exits.Exit.OK
     if view.events:
-        console.say_coloured([_line(console, one) for one in view.events])
+        console.say_coloured([line(console, one) for one in view.events])
     else:
         retention_note = f"; the stored events begin at {printing.format_time(view.first)}" if view.first else ""
         console.message(f"no events found{retention_note}")
@@ -40,7 +40,8 @@ def print_events(console: session.Session, form: str, on: str, wanted: Mapping[s
     return exits.Exit.OK
 
 
-def _line(console: session.Session, one: views.Event) -> str:
+def line(console: session.Session, one: views.Event) -> str:
+    """Format a stored event as one line."""
     moment, clean = printing.format_time(one.wall), session.clean
     reason = f": {clean(one.reason)}" if one.reason else ""
     revision = one.version.revision

@@ -2,11 +2,9 @@
 
 from collections.abc import Sequence
 
-from coordinator.request import context
-from coordinator.state import event_log, kept_events, records
-from coordinator.status import past_events
+from coordinator.request import change_events, context
+from coordinator.state import records
 from coordinator.store import commands
-from tiercast.api import views
 from tiercast_core import names
 from tiercast_core.document import applications, topology
 
@@ -22,7 +20,8 @@ async def commit(
     followed by the name of the job. If `caller` is given, the change is audited with `detail`. The write lock
     must be held.
     """
-    log, wall, version = await past_events.load_event_log(ctx), ctx.clock.wall(), ctx.state.version
+    await change_events.load_log(ctx)
+    wall, version = ctx.clock.wall(), ctx.state.version
     sites = topology.site_by_server(ctx.state.document) if event_fields else {}
     events = tuple(
         records.Event(
@@ -31,18 +30,6 @@ async def commit(
         )
         for server, state, reason, *job in event_fields
     )  # fmt: skip
-    writes = (*operations, *kept_events.writes(log, events))
-    await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
-    if not events:
-        return
-    log.add_batch((log.next, events))
-    journal = ctx.component(event_log.JournalState).journal
-    if journal is not None:
-        for event in events:
-            journal.add(
-                views.Event(
-                    "", "job", wall, version, event.site, event.server, now=event.now, reason=event.reason,
-                    applications=event.applications,
-                )
-            )  # fmt: skip
-    ctx.views_changed()
+    await change_events.commit(ctx, context.Change(tuple(operations), ctx.state, caller=caller, detail=detail), events)
+    if events:
+        ctx.views_changed()

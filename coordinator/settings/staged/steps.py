@@ -20,10 +20,10 @@ from coordinator.keyspace import history_recorder, owned_folders, schema_problem
 from coordinator.keyspace.sites import effects, evaluation, resolution, sections, validation
 from coordinator.keyspace.stages import inverse, record, withdrawals
 from coordinator.request import change_events, context
-from coordinator.state import event_log, keys, records
+from coordinator.state import keys, records
 from coordinator.store import commands, port
 from tiercast import errors
-from tiercast.api import staged_changes, views
+from tiercast.api import staged_changes
 from tiercast.common import wording
 from tiercast_core import names
 from tiercast_core.document import upward_keys
@@ -345,6 +345,4 @@ async def _announce(
     await change_events.load_log(ctx)
     async with ctx.write_lock:
         await change_events.commit(ctx, context.Change((), ctx.state, caller=caller, detail=text), (event,))
-    if journal := ctx.component(event_log.JournalState).journal:
-        journal.add(views.Event("", EVENT, wall, version, now=change.state, reason=text, author=change.author))
     ctx.views_changed()
