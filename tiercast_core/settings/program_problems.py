@@ -15,6 +15,7 @@ from tiercast_core.host import safe_files
 
 STATE_VARIABLE = "TIERCAST_STATE"
 _FOLDER = "files/.problems"
+_REJECTION = "files/.rejection"  # outside the folder, which the program must be able to create and write
 
 
 def report(state: pathlib.Path, reporter: str, problem: str) -> None:
@@ -27,9 +28,25 @@ def report(state: pathlib.Path, reporter: str, problem: str) -> None:
         folder.replace(path.name, problem.encode(errors="replace"), durable=False)
 
 
+def report_rejection(state: pathlib.Path, problem: str) -> None:
+    """Like `report`, for the server agent, to which the program has acknowledged its settings."""
+    if problem:
+        safe_files.replace(state / _REJECTION, state, problem.encode(errors="replace"), durable=False)
+    else:
+        safe_files.remove(state / _REJECTION, state)
+
+
 def read(state: pathlib.Path) -> str:
     """Return the first line of one of the current problems, or an empty string."""
-    return next(iter(read_several(state, 1)), "")
+    if own := read_several(state, 1):
+        return own[0]
+    with contextlib.suppress(OSError):
+        return _first_line(safe_files.read(state / _REJECTION, state, limits.DETAIL_CHARACTERS))
+    return ""
+
+
+def _first_line(data: bytes) -> str:
+    return data.decode(errors="ignore").partition("\n")[0]
 
 
 def read_several(state: pathlib.Path, limit: int) -> list[str]:
@@ -38,7 +55,7 @@ def read_several(state: pathlib.Path, limit: int) -> list[str]:
     with contextlib.suppress(OSError), safe_files.open_folder(state / _FOLDER, state) as folder:
         for name in itertools.islice(filter(str.isalnum, folder.names()), limit):  # the others are still being written
             with folder.open_file(name) as file:
-                lines.append(file.read(limits.DETAIL_CHARACTERS).decode(errors="ignore").partition("\n")[0])
+                lines.append(_first_line(file.read(limits.DETAIL_CHARACTERS)))
     return lines
 
 
@@ -46,3 +63,4 @@ def clear(state: pathlib.Path) -> None:
     """Forget the problems of a program that is no longer running."""
     with contextlib.suppress(OSError):
         safe_files.remove_tree(state / _FOLDER, state)
+        report_rejection(state, "")

@@ -3,7 +3,8 @@ programs when the coordinator asks.
 
 Invariants:
 
-- A report causes no traffic beyond the server, except for one empty request after a new failure.
+- A report causes no traffic beyond the server, except for one empty request after a new failure, and for the ack of a
+  role that begins or ceases to reject its settings.
 - A program reports only for a folder that its user may read, and only for a role that runs as that user.
 """
 
@@ -122,8 +123,15 @@ class LocalReaders:
             self._forget_ended_processes()
         if placed:
             self._expect(placed.name, prefix, _Expected(now))
+        if placed and placed.type == "process":
+            self._files.record_rejection(placed, self._find_rejection(placed, now))
         self._reported.set()
         self._reported = anyio.Event()
+
+    def _find_rejection(self, placed: expansion.PlacedRole, now: float) -> readers.Ack | None:
+        """A role reports on the folder of its parameter `settings` itself."""
+        acks = (entry.ack for entry, _ in self._table.rejections(now) if entry.ack.role == placed.name)
+        return next((one for one in acks if not one.closed and one.prefix != _taken_folder(placed)), None)
 
     async def announce_failures(self, announce: Callable[[], Awaitable[object]]) -> None:
         """Call `announce` after new failures, so that a staged change can go back at once. A lost announcement costs
@@ -277,7 +285,7 @@ class LocalReaders:
             if placed.type != "process" or not placed.enabled or placed.name in reporting or is_idle:
                 continue
             is_ready = ack is not None and (ack.health == role.Health.HEALTHY or ack.serves)
-            taken = key_names.absolute(placed.params.get("settings") or "/").removesuffix("/") + "/"
+            taken = _taken_folder(placed)
             folder, last = expected.get(placed.name, (prefix, None))
             if taken.startswith(key_names.ROOT) and reader_table.overlap(taken, prefix):
                 folder, is_awaited = taken, True
@@ -289,6 +297,10 @@ class LocalReaders:
                 continue
             state = readers.DOWN if ack and not is_ready else readers.WAITING if ack and is_awaited else readers.UNKNOWN
             yield readers.Reader(prefix=folder, host="", program="", pid=0, state=state, role=placed.name)
+
+
+def _taken_folder(placed: expansion.PlacedRole) -> str:
+    return key_names.absolute(placed.params.get("settings") or "/").removesuffix("/") + "/"
 
 
 def _fit(listed: list[readers.Reader]) -> Iterator[readers.Reader]:

@@ -1,11 +1,15 @@
-"""Reads what the files of a `process` role say about its program, whether or not the program reports."""
+"""Reads what the files of a `process` role say about its program, whether or not the program reports, and adds the
+rejections that the program reports only to the agent.
+"""
 
+import contextlib
 import pathlib
 import re
 from typing import NamedTuple
 
 from nodeagent.supervision import exits
-from tiercast.api import program_messages
+from tiercast.api import program_messages, readers
+from tiercast.common import wording
 from tiercast_core.document import expansion
 from tiercast_core.propagation.keys import program_hosts
 from tiercast_core.settings import program_problems
@@ -36,6 +40,12 @@ class RoleFiles(NamedTuple):
     def find_rejections(self, role: expansion.PlacedRole) -> list[Rejection]:
         matches = map(_REJECTION.fullmatch, program_problems.read_several(self.state / role.identity, PROBLEMS))
         return [Rejection(one[1], int(one[2]), one[3]) for one in matches if one]
+
+    def record_rejection(self, role: expansion.PlacedRole, ack: readers.Ack | None) -> None:
+        """Let the role's status show a rejection, or none. The text omits the reason, which can quote a value."""
+        text = f"{ack.program} rejects revision {ack.rejected} of the settings in {ack.prefix}" if ack else ""
+        with contextlib.suppress(OSError):  # the next report tries again
+            program_problems.report_rejection(self.state / role.identity, wording.escape_line_breaks(text))
 
 
 def _describe_exit(one: program_messages.Exit) -> str:

@@ -11,6 +11,7 @@ import pytest
 from nodeagent.servershell.local import local_keys, view_socket
 from tests.support import conditions, local_agent
 from tiercast.common import clock
+from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.integration
 NODE = pathlib.Path(playwright.__file__).with_name("driver") / "node"
@@ -37,17 +38,21 @@ def test_the_example_accepts_rejects_and_reports_again_after_a_restart_of_the_ag
 
     folder, agents = tmp_path_factory.mktemp("node"), []
     path, reason = str(folder / "view.sock"), "the discount must be below the price"
+    state = folder / "state" / "till"
+    (state / "files").mkdir(parents=True)
     with anyio.from_thread.start_blocking_portal() as portal:
         serving, _ = portal.start_task(serve)
         program = subprocess.Popen([NODE, EXAMPLE, "till/"], env={"TIERCAST_SOCKET": path, "TIERCAST_ROLE": "till"})
         try:
             expect("current", 1, "", price=250, discount=10)
             expect("rejected", 1, reason, discount=300)
+            assert program_problems.read(state) == "till rejects revision 2 of the settings in /kv/till/"
             serving.cancel()
             conditions.until(lambda: not conditions.listens(path))
             serving, _ = portal.start_task(serve)
             expect("rejected", 1, reason)
             expect("current", 3, "", discount=None)
+            assert program_problems.read(state) == ""
         finally:
             program.kill()
             program.wait()

@@ -1,16 +1,19 @@
 """The pages of a real system: opened by the link of `tiercast web`, while MIC is killed and comes back."""
 
 import contextlib
+import json
 import os
 import re
 import shlex
 import signal
 
 import pytest
+import yaml
 from playwright.sync_api import expect, sync_playwright
 
 from bench.demo import addresses
 from tests.integration import two_site_cluster
+from tests.integration.keys import test_node_example
 from tests.support import browser, loaded_commands
 
 C1 = addresses.ServerAddress("c1", "central", "127.0.33.1")
@@ -23,8 +26,26 @@ def mic_pid(running):
     return int(found[1]) if found else 0
 
 
+def show_a_rejection_by_the_example_till(running, page):
+    command = [str(test_node_example.NODE), str(test_node_example.EXAMPLE), "till/"]
+    till = {"type": "process", "params": {"command": command}}
+    document = yaml.safe_load(running.run("show", "active", "--document").out)
+    document |= {"schema": "tiercast/2", "keys": {"publish": ["till/"]}, "roles": document["roles"] | {"till": till}}
+    document["structure"]["central"]["c1"].append("till")
+    (running.root / "till.json").write_text(json.dumps(document))
+    for key, value in (("price", "5"), ("discount", "9")):
+        assert running.run("kv", "put", f"till/{key}", value).code == 0
+    assert (ran := running.run("apply", "till.json", "--yes")).code == 0, ran
+    rejection = page.get_by_text("till has rejected its current settings")
+    expect(rejection).to_be_visible(timeout=120_000)
+    page.get_by_role("link", name="Sites", exact=True).click()
+    page.get_by_role("link", name="Old settings").click()
+    expect(rejection).to_be_visible()
+
+
 @pytest.mark.system
-def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
+@pytest.mark.timeout(360)
+def test_a_page_shows_a_rejection_and_an_absent_coordinator_and_then_goes_on():
     with loaded_commands.World({"c1": C1}) as running, sync_playwright() as player:
         words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
         assert running.run("server", "init", *words, "--dir", str(running.directory("c1"))).code == 0
@@ -38,6 +59,7 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
         page.goto(link)
         expect(page.get_by_role("heading", level=1)).to_have_text("All servers run revision 1")
         assert "login" not in page.url
+        show_a_rejection_by_the_example_till(running, page)
         page.get_by_role("link", name="Join").click()
         page.get_by_label("Name of the server").fill("n3")
         page.get_by_role("button", name="Create join token").click()
