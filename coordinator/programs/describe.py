@@ -5,15 +5,17 @@ from collections.abc import Iterator
 import msgspec
 
 from coordinator.programs import role_lookup
-from coordinator.request import context, server_requests, visibility
+from coordinator.request import context, health, server_requests, visibility
 from coordinator.state import failover
 from coordinator.status import histories, lists
 from tiercast import errors
 from tiercast.api import base, program_messages, programs
 from tiercast.common import redaction
-from tiercast_core.document import expansion, standby
-from tiercast_core.propagation import operations
+from tiercast_core import names
+from tiercast_core.document import applications, expansion, standby
+from tiercast_core.propagation import operations, role_states
 from tiercast_core.propagation.failover import records
+from tiercast_core.propagation.protocol import by_application
 
 
 async def describe(
@@ -39,8 +41,44 @@ async def describe(
     if (condition := await lists.condition_of(ctx, caller, placed)) is not None:
         described = msgspec.structs.replace(described, **condition._asdict())
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
-        return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))
+        running = await _configuration(ctx, placed, _running_revision(ctx, placed, state), server=placed.server)
+        pending = await _configuration(ctx, placed, health.next_revision(ctx))
+        is_reached = running is not None and pending is not None and running.params == pending.params
+        return msgspec.structs.replace(
+            described,
+            params=_without_secrets(placed.running_params),
+            running=_for_display(running),
+            pending=_for_display(None if is_reached else pending),
+        )
     return described
+
+
+def _running_revision(ctx: context.RequestContext, placed: expansion.PlacedRole, state: base.RoleView | None) -> int:
+    """Return the revision whose parameters a role runs or last ran with, or 0 if that is not known."""
+    observed = ctx.convergence
+    ack = next((observed.facts[one].ack for one, item in observed.targets.items() if item.name == placed.server), None)
+    if ack is not None:
+        ack = by_application.ack_for_applications(ack, (applications.of_role(ctx.state.document, placed.name),))
+        if any(one.role == placed.name and role_states.runs_earlier_params(one) for one in ack.roles):
+            return 0
+    reported = state.revision if state is not None else "" if ack is None else str(ack.version)
+    versions = (names.Version(record.generation, number) for number, record in ctx.state.records.items())
+    return next((version.revision for version in versions if str(version) == reported), 0)
+
+
+async def _configuration(
+    ctx: context.RequestContext, placed: expansion.PlacedRole, revision: int, server: str | None = None
+) -> programs.Configuration | None:
+    """Return None if the revision is not stored, or does not have the role (on `server`, if one is given)."""
+    expanded = await health.expanded_revision(ctx, revision) if revision else None
+    found = None if expanded is None else expanded.roles.get(placed.name)
+    if found is None or server not in {None, found.server}:
+        return None
+    return programs.Configuration(revision, found.running_params)
+
+
+def _for_display(found: programs.Configuration | None) -> programs.Configuration | msgspec.UnsetType:
+    return msgspec.UNSET if found is None else programs.Configuration(found.revision, _without_secrets(found.params))
 
 
 def _without_secrets(params: expansion.Params) -> expansion.Params:

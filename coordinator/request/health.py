@@ -125,7 +125,7 @@ async def load_revisions(ctx: context.RequestContext) -> None:
         if (ack := observed.facts[server].ack) and server_condition(ctx, server).progress == conditions.SCHEDULED
         for version in by_application.versions(ack)
     )
-    wanted = {_next_revision(ctx), *dict(running.most_common(REVISIONS))}
+    wanted = {next_revision(ctx), *dict(running.most_common(REVISIONS))}
     loaded = {}
     for revision in wanted - {ctx.state.version.revision}:
         if (expanded := await expanded_revision(ctx, revision)) is not None:
@@ -135,13 +135,16 @@ async def load_revisions(ctx: context.RequestContext) -> None:
 
 async def expanded_revision(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
     """Return the document of a revision, or None if it is no longer stored."""
+    if revision == ctx.state.version.revision:
+        return ctx.state.expanded
     if (cached := ctx.component(_Revisions).expanded.get(revision)) is not None:
         return cached
     document = await ctx.document(revision)
     return None if document is None else expansion.expand(document)
 
 
-def _next_revision(ctx: context.RequestContext) -> int:
+def next_revision(ctx: context.RequestContext) -> int:
+    """Return the revision that all servers are to run: a staged one, or else the active one."""
     return next((record.version.revision for record in _staged_rollouts(ctx)), ctx.state.version.revision)
 
 
@@ -152,7 +155,7 @@ def roles_changed_by_awaited(
     one of the two documents is not loaded.
     """
     known = {**ctx.component(_Revisions).expanded, ctx.state.version.revision: ctx.state.expanded}
-    awaited, result = known.get(_next_revision(ctx)), dict[names.RoleName, bool]()
+    awaited, result = known.get(next_revision(ctx)), dict[names.RoleName, bool]()
     for application in tracks.application_names(ctx.state) or (applications.DEFAULT,):
         running = known.get(by_application.ack_for_applications(ack, (application,)).version.revision)
         if running is None or awaited is None:

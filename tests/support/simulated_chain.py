@@ -156,10 +156,11 @@ class Chain:
         state = self.mic.ctx.state
 
         def view(role):
+            own = self._parts.get(server, {}).get(applications.of_role(state.document, role.name))
             health, code, detail = ("healthy", "", "")
             if self.crashing.get(server) == role.name:
                 health, code, detail = ("failed", "crash_loop", CRASH)
-            return base.RoleView(role.name, role.type, health, "ready", str(state.version), code, detail)
+            return base.RoleView(role.name, role.type, health, "ready", str((own or state).version), code, detail)
 
         nodes = [
             base.NodeView(node.name, "running", 4100 + index, 0, tuple(map(view, node.roles)))

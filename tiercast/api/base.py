@@ -161,6 +161,8 @@ class Planned(msgspec.Struct, frozen=True):
     """The plan of each release, if the change starts several."""
     overwrites: tuple[Overwrite, ...] = ()
     """The work of other accounts because of which an apply needs `overwrite`."""
+    obstacles: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Why an apply with the same options would be rejected now, such as a freeze or a rollout in progress."""
 
 
 @api_stages.with_options(..., "overwrite")

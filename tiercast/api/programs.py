@@ -32,6 +32,13 @@ class Instance(msgspec.Struct, frozen=True):
     """
 
 
+class Configuration(msgspec.Struct, frozen=True):
+    """A role's parameters in one revision. Values whose names suggest a secret are hidden."""
+
+    revision: int
+    params: Mapping[str, Any]
+
+
 class RoleDescribed(msgspec.Struct, frozen=True):
     """A role's configuration in the active revision, and the state that its server currently reports."""
 
@@ -87,6 +94,10 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """The role's condition, as in the list of roles. The three fields are empty if the role is disabled or
     not placed.
     """
+    running: Configuration | msgspec.UnsetType = msgspec.UNSET
+    """With `with_params`, what the role runs or last ran, if that is known."""
+    pending: Configuration | msgspec.UnsetType = msgspec.UNSET
+    """With `with_params`, what the role is to run next, unless it is known to run the same parameters."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -65,6 +65,11 @@ def health(ack: messages.RoleAck) -> str:
     return conditions.HEALTHY if state is State.HEALTHY or ack.serves else conditions.DEGRADED
 
 
+def runs_earlier_params(ack: messages.RoleAck) -> bool:
+    """Return whether a role may still run with the parameters of an earlier revision than its ack names."""
+    return ack.serves or ack.code == long_stops.DRAINING
+
+
 def has_finished_starting(ack: messages.RoleAck) -> bool:
     """Return whether a role runs with its configured parameters and has finished starting, successfully or not."""
     return bool(ack.health) and from_ack(ack) is not State.PROGRESSING

@@ -25,7 +25,9 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   const loss = number && `This removes ${removed(gone)}.`;
   const typed = number ? String(number) : word;
   const others = forecast?.early && `This also starts ${early(forecast)} now, ahead of their maintenance window.`;
-  const question = [what, loss, others].filter(Boolean).join(" ");
+  // A rollback needs no `overwrite`, so only its own question can say that it replaces a prepared revision.
+  const replaced = what ? (plan?.warnings ?? []).filter(({ rule }) => rule === "replace").map(({ message }) => `Note that ${message}.`) : [];
+  const question = [what, ...replaced, loss, others].filter(Boolean).join(" ");
   if (typed ? !(await confirmed(question, button, typed)) : others && !(await asked(question, button))) return null;
   return gone ? { ...fields, allow_removals: number } : fields;
 }

@@ -2,7 +2,7 @@
 
 import { CFG, get, send } from "./api.js";
 import { banner, bar, buttons, card, link, linkButton, tried, withCode } from "./components.js";
-import { agreed, confirmed } from "./confirm.js";
+import { confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { mayAdminister } from "./rights.js";
@@ -125,11 +125,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
     const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
     const restartNow = async () => (await confirmed(`The programs that wait for a maintenance window restart now, at every site that is not frozen. Stages still apply. The rollout is ${reason}.`, "Restart now", "restart"))
       && request("resume", migration ? 0 : revision, { now: true });
-    const applyPrepared = async () => {
-      const fields = await agreed(await send("POST", `${CFG}/plan`, { source: { revision } }));
-      if (fields) await send("POST", `${CFG}/apply`, { source: { revision }, ...fields });
-    };
-    if (current.prepared && !isOther) return [control("Apply", applyPrepared, "main"), control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }))];
+    if (current.prepared && !isOther) return control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }));
     const hasStepsLeft = !outcome;
     return [
       confirmation?.state === "waiting" && control("Confirm", () => send("POST", `${CFG}/confirm`, { revision }), "main"),
@@ -147,7 +143,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
   current.card = (isSummary = false, other = null) => {
     const { view, prepared, migration } = other ? { view: other } : current;
     const options = [view.window && `maintenance window ${view.window}, in each site's time zone`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
-    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(mayAdminister(who, "cfg") && controls(view, Boolean(other)), isSummary && linkButton("Details", "#/rollout"))],
+    return card([title(view, prepared), badge(prepared ? "prepared" : displayedState(view, view.state)), buttons(mayAdminister(who, "cfg") && controls(view, Boolean(other)), isSummary && linkButton(prepared && mayAdminister(who, "cfg") ? "Review and activate" : "Details", "#/rollout"))],
       !prepared && situation(view),
       h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
@@ -161,6 +157,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
     return releases.length > 0 && card(caption, table(caption, ["Release", "State", "Change", "Runs at", "Waits at", "Failed at", ""],
       releases.map((release) => [...releaseRow(release), hasControls(release) ? releaseControls(release) : ""])));
   };
+  current.load = load;
   current.stop = poll(load, () => (current.inProgress() ? POLL_MS.inProgress : POLL_MS.idle));
   load();
   return current;

@@ -68,10 +68,12 @@ export function difference(data, text, expanded = false, forecast = null) {
     data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
 }
 
-export function planDetails({ verdict, plan, text, steps = [], outdated = [], forecast }) {
-  const { refusals = [], warnings = [], absent = [], removals, left_out: omitted } = plan ?? {};
+export function planDetails({ verdict, plan, text, steps = [], outdated = [], obstacles = [], forecast }) {
+  const { refusals = [], warnings: all = [], absent = [], removals, left_out: omitted } = plan ?? {};
+  const warnings = all.filter(({ message }) => !obstacles.includes(message));
   const stranded = absent.filter(({ why }) => why);
   return [
+    obstacles.map((message) => banner("bad", withCode(message))),
     earlyWarning(forecast),
     !steps.length && refusals.slice(0, 10).map(({ rule, message, steps: remedy }) => banner("bad", [`${rule}: `, withCode(message)], remedy.map(withCode))),
     warnings.length > 0 && banner("warn", count(warnings.length, "warning"), warnings.slice(0, 10).map(({ rule, message }) => [`${rule}: `, withCode(message)])),

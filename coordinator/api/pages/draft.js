@@ -1,4 +1,4 @@
-// The files that the user is editing, and the revision that they are based on.
+// The files that the user is editing, the revision that they are based on, and the options for their rollout.
 
 import { CFG, send } from "./api.js";
 import { banner, card, trouble } from "./components.js";
@@ -9,7 +9,12 @@ import { guardEdits } from "./unsaved.js";
 
 let unapplied = null; // edits with their author, which survive navigation and an expired session
 guardEdits(document.body, () => Boolean(unapplied));
-export function forget() { unapplied = null; }
+const inputsByOwner = new Map(); // the rollout options and the message, which survive in the same way
+
+export function forget() {
+  unapplied = null;
+  inputsByOwner.clear();
+}
 
 const isNewer = ([generation, revision], [other, before]) => generation > other || (generation === other && revision > before);
 
@@ -21,13 +26,19 @@ export class Draft {
   // `createEditor(file, changed)` returns an editor, and `changed` is called after every edit.
   constructor(who, createEditor, changed) {
     Object.assign(this, { createEditor, changed, owner: `${who.domain}/${who.name}` });
+    this.inputs = inputsByOwner.get(this.owner) ?? {};
+    inputsByOwner.set(this.owner, this.inputs);
+  }
+
+  clearInputs() {
+    for (const name of Object.keys(this.inputs)) delete this.inputs[name];
   }
 
   start({ files, version }) {
     this.version = version;
     this.put(files);
     this.dirty = false;
-    forget();
+    unapplied = null;
   }
 
   resume() {
@@ -65,7 +76,7 @@ export class Draft {
 }
 
 // Warns when another revision becomes active during editing, and offers the ways to continue.
-export function conflictWarning(draft, restart) {
+export function conflictWarning(draft, restart, discard) {
   const element = h("div", { role: "status" });
   let reported = "";
   const check = (active = live.state?.version) => {
@@ -80,7 +91,7 @@ export function conflictWarning(draft, restart) {
     const keep = () => { draft.version = active; draft.edited(); show(element); };
     show(element, banner("warn", `Revision ${fresh} became active while you were editing`,
       [`Your text is based on revision ${old}. If you keep your text, the plan shows which changes of revision ${fresh} your text would undo.`],
-      h("button", { onclick: compare }, "Show its changes"), h("button", { onclick: restart }, `Discard my edits and load revision ${fresh}`), h("button", { onclick: keep }, "Keep my text")), comparison);
+      h("button", { onclick: compare }, "Show its changes"), h("button", { onclick: discard }, `Discard my edits and load revision ${fresh}`), h("button", { onclick: keep }, "Keep my text")), comparison);
   };
   return { element, check, clear: () => { reported = ""; show(element); } };
 }

@@ -13,7 +13,13 @@ const QUEUE_S = 86_400;
 const RUNS_ON_SERVER = 20;
 const TRIGGERS = { schedule: "Schedule", "catch-up": "Missed schedule", request: "Request", local: "Request on the server" };
 
-export const cancelQueued = (role, id) => send("POST", `${CFG}/jobs/cancel`, { roles: [role], id });
+// Resolves to the cancelled runs.
+export async function cancelQueued(role, id) {
+  const { runs } = await send("POST", `${CFG}/jobs/cancel`, { roles: [role], id });
+  const late = runs.find(({ state }) => state !== "cancelled");
+  if (late || !runs.length) throw { detail: `The run of ${role} could not be cancelled`, hint: late?.detail ?? "It is no longer queued." };
+  return runs;
+}
 
 // `reload` fetches the job again and passes it to `draw`.
 export function jobHistory(name, mayOperate, reload) {

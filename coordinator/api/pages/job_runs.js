@@ -9,6 +9,7 @@ import { age, badge, count, urgency } from "./words.js";
 
 const BATCH = 100; // the API's limit for the jobs in one request
 const UNFINISHED = new Set(["waiting", "running", "unknown"]);
+const LEFT_QUEUE = { state: "unknown", detail: "The run is no longer queued, and its server has not reported it. It may have been cancelled or have expired.", hasLeftQueue: true };
 
 const batches = (items) => Array.from({ length: Math.ceil(items.length / BATCH) }, (_, index) => items.slice(index * BATCH, (index + 1) * BATCH));
 
@@ -66,9 +67,23 @@ export function jobRuns() {
     const followed = runs;
     for (const batch of batches([...followed.values()].filter((run) => UNFINISHED.has(run.state)))) {
       const response = await send("POST", `${CFG}/jobs/results`, { runs: Object.fromEntries(batch.map((run) => [run.role, run.id])) });
-      for (const run of response.runs) followed.set(run.role, run);
+      for (const run of response.runs) {
+        if (!(followed.get(run.role).hasLeftQueue && ["waiting", "unknown"].includes(run.state))) followed.set(run.role, run);
+      }
       draw();
     }
   };
-  return { element: [summary, output], start, stop: poll(() => follow().catch(() => null), () => 1000) };
+  const update = (changed) => {
+    for (const run of changed) if (runs.get(run.role)?.id === run.id) runs.set(run.role, run);
+    draw();
+  };
+  // Call this before the jobs are requested, and pass them to its result, so that a newer run is not missed in the queue.
+  const checkQueue = () => {
+    const queued = new Set([...runs.values()].filter(({ state }) => state === "queued"));
+    return (jobs) => update(jobs.flatMap((job) => {
+      const run = runs.get(job.role);
+      return queued.has(run) && !job.queued?.some(({ id }) => id === run.id) ? [{ ...run, ...LEFT_QUEUE }] : [];
+    }));
+  };
+  return { element: [summary, output], start, update, checkQueue, stop: poll(() => follow().catch(() => null), () => 1000) };
 }

@@ -60,7 +60,7 @@ export async function jobs(main, { query, who }) {
     ["Last success", (job) => time(job.last_success), (job) => job.last_success],
     ["Next run", nextRun, (job) => job.next_run],
     mayRun && ["", ({ role, queued_until: queuedUntil }) => isOperable(role) && buttons(h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run"),
-      queuedUntil > 0 && h("button", { "aria-label": `Cancel the queued runs of ${role}`, onclick: tried(alert, () => cancelQueued(role), load) }, "Cancel"))],
+      queuedUntil > 0 && h("button", { "aria-label": `Cancel the queued runs of ${role}`, onclick: tried(alert, async () => runs.update(await cancelQueued(role)), load) }, "Cancel"))],
   ].filter(Boolean), { sortedBy: "Result", ifEmpty: empty("No jobs found", "A job is a role of type job, which runs a program on a schedule or on request.") });
 
   const draw = () => {
@@ -73,10 +73,11 @@ export async function jobs(main, { query, who }) {
     list.draw(matching);
   };
   const load = async () => {
-    const [request, wanted, loaded] = [(latest += 1), label.value.trim(), []];
+    const [request, wanted, loaded, compareQueue] = [(latest += 1), label.value.trim(), [], runs.checkQueue()];
     const problem = await pages(`${CFG}/jobs`, { label: wanted }, "jobs", (page) => loaded.push(...page)).catch((error) => error);
     if (request !== latest) return;
     if (!problem || wanted !== loadedLabel) [all, loadedLabel] = [problem ? [] : loaded, wanted];
+    compareQueue(loaded);
     refresh(failure, problem && trouble(problem));
     draw();
   };
@@ -86,8 +87,8 @@ export async function jobs(main, { query, who }) {
   };
   text.addEventListener("input", filter);
   label.addEventListener("change", () => { filter(); load(); });
-  await load();
   const runs = jobRuns();
+  await load();
   show(main, heading("Jobs"), filters([["Search", text], ["Label", label]], total), alert, failure, runs.element,
     card(["Last results", mayRun && buttons(h("label", {}, "If offline ", whenBack), runAll)], list.element));
   const stopPolling = poll(load, () => 5000 + all.length);

@@ -1,9 +1,9 @@
 // The page of one role: its log, followed by its command, parameters, files and exits.
 
 import { CFG, get, send } from "./api.js";
-import { banner, card, empty, facts, heading, keepCurrent, link, tried, trouble } from "./components.js";
+import { banner, card, empty, facts, heading, keepCurrent, link, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, refresh, show } from "./dom.js";
+import { changeDetector, h, refresh, show } from "./dom.js";
 import { switchOver } from "./groups.js";
 import { jobHistory } from "./job_history.js";
 import { logCard } from "./log.js";
@@ -25,12 +25,23 @@ function flattened(value, path = "") {
   return Object.entries(value).flatMap(([key, inner]) => flattened(inner, path ? `${path}.${key}` : key));
 }
 
-function configuration({ command, files, ...others }) {
+// `label` follows the title of each card.
+function parameterCards({ command, files, ...others }, label) {
   const text = (value) => h("pre", { class: "wrapped", tabindex: 0 }, typeof value === "string" ? value : JSON.stringify(value, null, 2));
   return [
-    command && card("Command", text(Array.isArray(command) ? shellCommand(command.map(String)) : command)),
-    card("Parameters", table("Parameters", ["Name", "Value"], flattened(others).filter(([path]) => !SECRET_PIN.test(path)).map(([path, value]) => [h("code", {}, path), h("code", {}, value)]), empty("All other parameters have their default values"))),
-    Object.keys(files ?? {}).length > 0 && card("Files", Object.entries(files).map(([name, content]) => h("details", {}, h("summary", {}, name), text(content)))),
+    command && card(["Command", label()], text(Array.isArray(command) ? shellCommand(command.map(String)) : command)),
+    card(["Parameters", label()], table("Parameters", ["Name", "Value"], flattened(others).filter(([path]) => !SECRET_PIN.test(path)).map(([path, value]) => [h("code", {}, path), h("code", {}, value)]), empty("All other parameters have their default values"))),
+    Object.keys(files ?? {}).length > 0 && card(["Files", label()], Object.entries(files).map(([name, content]) => h("details", {}, h("summary", {}, name), text(content)))),
+  ];
+}
+
+function configuration({ running, pending }) {
+  const note = (text) => () => h("small", {}, text);
+  return [
+    running && parameterCards(running.params, note(`of revision ${running.revision}`)),
+    pending && h("section", { "aria-label": "Pending configuration" },
+      banner("busy", running ? `Revision ${pending.revision} changes this role, but does not run here yet` : "It is not known which parameters this role runs with", [`The cards below show what revision ${pending.revision} asks for.`]),
+      parameterCards(pending.params, () => badge("pending", `pending in revision ${pending.revision}`))),
   ];
 }
 
@@ -74,7 +85,7 @@ export async function role(main, { about: [name = ""], who }) {
   const path = `${CFG}/roles/${encodeURIComponent(name)}`;
   const [top, parameters, bottom, alert] = [h("div", {}), h("div", {}), h("div", {}), h("div", { role: "alert" })];
   const mayOperate = (await operableRoles(who))(name);
-  let version = ""; // of the displayed parameters
+  const hasChanged = changeDetector();
 
   const restart = tried(alert, async () => {
     if (await confirmed(`The role ${name} will be stopped and started again.`, "Restart", name)) await send("POST", `${path}/restart`);
@@ -82,17 +93,12 @@ export async function role(main, { about: [name = ""], who }) {
   const [runs, group] = [jobHistory(name, mayOperate, load), h("div", {})];
   const switchTo = mayOperate && tried(alert, (groupName, to) => switchOver(groupName, to, alert), load);
   async function load() {
-    const described = await get(path);
+    const described = await get(path, who.central ? { with_params: true } : {});
     runs.draw(described);
     refresh(group, groupCard(described, switchTo));
     refresh(top, summary(described, mayOperate && h("button", { id: "restart", onclick: restart }, "Restart")));
     refresh(bottom, history(described));
-    if (!who.central || version === String(described.version)) return;
-    version = String(described.version);
-    get(path, { with_params: true }).then(({ params }) => show(parameters, params && configuration(params)), (problem) => {
-      version = "";
-      show(parameters, trouble(problem));
-    });
+    if (hasChanged([described.running, described.pending])) show(parameters, configuration(described));
   }
   await load();
   const log = mayOperate && logCard(name, `${path}/logs`);

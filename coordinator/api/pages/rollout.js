@@ -1,5 +1,6 @@
 // The Rollout page: the current rollout with its controls, and its progress at each site.
 
+import { activation } from "./activation.js";
 import { bar, card, empty, heading, link, linkButton, loading, trouble } from "./components.js";
 import { watchRollout } from "./current_rollout.js";
 import { h, perFrame, refresh, show } from "./dom.js";
@@ -40,6 +41,7 @@ export function rollout(main, { who }) {
     if (!loaded) return;
     refresh(top, (problem ?? fleet.problem) && trouble(problem ?? fleet.problem),
       view ? [current.card(), current.others.map((other) => current.card(false, other)), current.releasesCard()] : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
+    activate.draw(view && prepared);
     refresh(bottom, live.state && unconvergedCard(live.state));
     siteCard.hidden = !view || Boolean(prepared) || view.state === "aborted";
     if (siteCard.hidden) return;
@@ -55,9 +57,10 @@ export function rollout(main, { who }) {
     lastStages = stages;
     draw();
   }, true);
+  const activate = activation(who, current.load);
   const fleet = watchFleet({}, draw);
   const unlisten = live.listen(draw);
   siteCard.hidden = true;
-  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, top, siteCard, bottom);
-  return () => { current.stop(); fleet.stop(); unlisten(); draw.cancel(); };
+  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, top, activate.element, siteCard, bottom);
+  return () => { current.stop(); activate.stop(); fleet.stop(); unlisten(); draw.cancel(); };
 }

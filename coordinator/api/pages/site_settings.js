@@ -1,10 +1,11 @@
 // Lists the folders of one site, with the state of each program that reads them.
 
 import { get } from "./api.js";
-import { card, closedPages, trouble } from "./components.js";
+import { card, trouble } from "./components.js";
 import { h, poll, refresh } from "./dom.js";
 import { KV, shortName } from "./key_store.js";
 import { visible } from "./key_values.js";
+import { keyFolders } from "./rights.js";
 import { programTable, unknownServers } from "./settings_readers.js";
 import { invalidSites } from "./settings_sites.js";
 
@@ -21,13 +22,16 @@ function folderSection(site, folder, readers, listed) {
 // The card appears only if the site has a folder that the user may read.
 export function siteSettings(site, who) {
   const element = h("div", {});
-  if (closedPages.has("keys")) return { element, stop: () => null };
-  async function draw() {
-    const listed = await get(`${KV}/readers`, { prefix: who.inMasterDomain ? "/kv/" : `@${who.domain}/`, site });
+  async function sections(prefix) {
+    const listed = await get(`${KV}/readers`, { prefix, site });
     const published = listed.folders ?? [];
-    const byFolder = Map.groupBy(listed.readers, ({ prefix }) => published.findLast((folder) => prefix.startsWith(folder)) ?? prefix);
+    const byFolder = Map.groupBy(listed.readers, (one) => published.findLast((folder) => one.prefix.startsWith(folder)) ?? one.prefix);
     const folders = [...new Set([...published, ...byFolder.keys()])].sort();
-    return folders.length > 0 && card("Settings", h("div", { class: "delivery" }, unknownServers(listed), folders.map((folder) => folderSection(site, folder, byFolder.get(folder) ?? [], listed))));
+    return folders.length > 0 && [unknownServers(listed), folders.map((folder) => folderSection(site, folder, byFolder.get(folder) ?? [], listed))];
+  }
+  async function draw() {
+    const found = (await Promise.all(keyFolders(who).map(sections))).filter(Boolean);
+    return found.length > 0 && card("Settings", h("div", { class: "delivery" }, found));
   }
   const load = async () => refresh(element, await draw().catch((problem) => !["not_allowed", "not_found", "usage"].includes(problem.code) && trouble(problem)));
   load();

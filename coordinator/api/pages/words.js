@@ -24,6 +24,7 @@ const STATES = {
   outdated: ["◆", "warn", "Still uses an earlier version"],
   fell_back: ["◆", "warn", "Runs as a fallback, because another version has failed"],
   succeeded: ["●", "good", "Finished successfully"],
+  crashed: ["▲", "bad", "Has exited unexpectedly"],
   "timed-out": ["▲", "bad", "Exceeded its time limit"],
   interrupted: ["✕", "bad", "Was stopped before it finished"],
   rejected: ["✕", "bad", "The server did not accept the request"],

@@ -411,7 +411,8 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         proposal = await proposing.propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     team_limits.check_proposal(ctx, proposal)
-    rejections = (*guards.run_as_warnings(ctx, proposal), *overwrites.plan_warnings(proposal))
+    guarded = guards.run_for_plan(ctx, proposal)
+    rejections = (*guarded.warnings, *overwrites.plan_warnings(proposal))
     warnings = (*change_plan.warnings, *rejections)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or not proposal.plan.refusals
@@ -441,6 +442,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         forecast=predicted,
         applications=change.applications,
         overwrites=overwrites.unconfirmed(proposal),
+        obstacles=guarded.obstacles or msgspec.UNSET,
     )
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)

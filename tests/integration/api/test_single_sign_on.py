@@ -16,8 +16,8 @@ from playwright.async_api import expect
 
 from coordinator.accounts.sso import id_tokens
 from coordinator.auth import accounts, requesters
-from tests.support import browser, granted_teams, identity_provider, people_world, two_teams
-from tiercast.api import base, people, secrets, sso
+from tests.support import browser, granted_teams, identity_provider, people_world, simulated_chain, two_teams
+from tiercast.api import base, kv, people, secrets, sso
 from tiercast.common import limits
 from tiercast_core.propagation.protocol import messages
 
@@ -470,3 +470,23 @@ async def test_a_user_logs_in_with_chromium_and_returns_to_the_requested_page(sy
         await page.get_by_role("button", name="Log out").click()
         await expect(page.get_by_role("heading", level=1)).to_have_text("Log in")
         assert await accounts.sso_sessions(system.world.store) == ()
+
+
+@pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium")
+@pytest.mark.timeout(240)  # on a busy machine, Chromium alone takes half a minute to start
+async def test_a_member_of_a_group_with_a_scope_for_keys_lands_on_its_folder(running_provider):
+    running_provider.reset()
+    async with simulated_chain.running(1) as chain, browser.opened(chain, ignore_https_errors=True) as user:
+        system, page = System(running_provider), user.page
+        chain.world.clock.wall = time.time  # the provider uses the real time
+        system.world, system.mic = chain.world, chain.mic
+        await system.register(user.place)
+        await system.ok(Verb.SSO_MAP, sso.MapGroup(group="north", role="operator", scopes=("kv:till/:rw",)))
+        await system.ok(Verb.KV_PUT, kv.Put(key="till/price", value="250"))
+        await page.goto(user.place)
+        await page.get_by_role("button", name="Continue with single sign-on").click()
+        await page.get_by_placeholder("sub").fill("bea")
+        await page.get_by_role("button", name="Authorize").click()
+        await expect(page.get_by_role("link", name="Edit /kv/till/price")).to_be_visible()
+        await expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Keys"])
+        assert (await system.last_audit_entry())["verb"] == Verb.SSO_FINISH, "no request has been denied since"

@@ -118,6 +118,8 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
         for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
             name = f"{encoding}.yaml"
             await files.set_input_files({"name": name, "mimeType": "", "buffer": saved.encode(encoding)})
+            if encoding != "utf-8":
+                await page.get_by_role("dialog").get_by_role("button", name="Discard edits").click()
             await expect_text(page.get_by_label(f"Text of {name}"), wanted)
         for buffer, reported in (
             (saved.encode("latin-1"), "old.yaml is not UTF-8 (line 2, column 4)"),
@@ -309,7 +311,7 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
         page = person.page
         dialog = page.get_by_role("dialog")
         for where, button, verb in (
-            ("overview", page.locator("#rollout-apply"), base.Verb.APPLY),
+            ("rollout", page.get_by_role("button", name="Apply"), base.Verb.APPLY),
             ("revision/41", page.get_by_role("button", name="Roll back to revision"), base.Verb.ROLLBACK),
             ("change", page.get_by_role("button", name="Apply"), base.Verb.APPLY),
         ):

@@ -48,6 +48,16 @@ class Guard(msgspec.Struct, frozen=True):
     shows the cause.
     """
     even_if_unchanged: bool = False
+    is_confirmable: bool = False
+    """Whether the change passes once the user has confirmed the plan's removals or its migration."""
+
+
+class Rejections(msgspec.Struct, frozen=True):
+    """What a plan says about the guards that would reject its change."""
+
+    warnings: tuple[transition.RuleWarning, ...]
+    obstacles: tuple[str, ...]
+    """The rejections that remain if the user confirms the plan."""
 
 
 def run_all(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -68,11 +78,9 @@ def _run(guard: Guard, ctx: context.RequestContext, proposal: request.Proposal) 
         raise
 
 
-def run_as_warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.RuleWarning, ...]:
-    """Run the checks of an apply for a plan. Return a warning for each check that would reject the change. Some
-    checks raise their error even for a plan (see `Guard.in_plan`).
-    """
-    rejections = []
+def run_for_plan(ctx: context.RequestContext, proposal: request.Proposal) -> Rejections:
+    """Run the checks of an apply for a plan. Some checks raise their error even for a plan (see `Guard.in_plan`)."""
+    found: list[tuple[Guard, str]] = []
     for guard in _applicable(proposal):
         try:
             _run(guard, ctx, proposal)
@@ -81,9 +89,11 @@ def run_as_warnings(ctx: context.RequestContext, proposal: request.Proposal) -> 
                 raise
             if isinstance(error, request.RuleViolationError) and not proposal.migration_steps:
                 break  # the remaining checks would judge a migration that is impossible, and hide the cause
-            if guard.in_plan:
-                rejections.append(transition.RuleWarning(guard.in_plan, f"{error.message}; {error.hint}"))
-    return tuple(rejections)
+            found.append((guard, f"{error.message}; {error.hint}"))
+    return Rejections(
+        tuple(transition.RuleWarning(guard.in_plan, text) for guard, text in found if guard.in_plan),
+        tuple(text for guard, text in found if not guard.is_confirmable),
+    )
 
 
 def _applicable(proposal: request.Proposal) -> list[Guard]:
@@ -412,11 +422,11 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_check_withdrawal_is_intended, in_plan="waits", even_if_unchanged=True),
     Guard(check_not_frozen, in_plan="frozen"),
     Guard(_check_renames_unambiguous),
-    Guard(_check_removals_not_renames, in_plan=renames.RULE),
-    Guard(_check_change_rules, in_plan=""),
+    Guard(_check_removals_not_renames, in_plan=renames.RULE, is_confirmable=True),
+    Guard(_check_change_rules, in_plan="", is_confirmable=True),
     Guard(_check_no_app_rollout_running, in_plan="waits"),
     Guard(_check_template_reassignment, in_plan="applications"),
-    Guard(_check_removal_limit, in_plan=""),
+    Guard(_check_removal_limit, in_plan="", is_confirmable=True),
     Guard(_check_outboxes_delivered, in_plan=""),
     Guard(_check_revertible),
     Guard(windows.check_can_wait),

@@ -38,6 +38,7 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
         applications=tuple(sorted({name for one in parts for name in one.applications})),
         parts=tuple(parts),
         overwrites=tuple(dict.fromkeys(found for one in parts for found in one.overwrites)),
+        obstacles=tuple(dict.fromkeys(found for one in parts for found in one.obstacles or ())) or msgspec.UNSET,
     )
 
 
