@@ -15,11 +15,14 @@ from tiercast_cli.keys.settings import settings_keys
 from tiercast_core.formats import positions, yaml_text
 
 _VARIABLE: Final = re.compile(r"\w[\w.:-]*")
+_BARE_VARIABLE: Final = re.compile(r"[A-Z][A-Z0-9_]*")
+"""A name that can stand without a value. Any other word is more probably a stray part of a value."""
 _REFERENCE: Final = re.compile(r"(\\?)\$\{(\w+)(?:(:?)-([^{}]*))?\}")
 _NOT_A_PROPERTY: Final = re.compile(r"```|;|//|\[.*\]$")
 _SEPARATORS: Final = frozenset({"#---", "!---"})
 """The comments with which Spring begins another document."""
 _FALSE_QUOTES: Final = re.compile("[`\u2018\u201a\u201c\u201e].*[`\u2018\u2019\u201c\u201d]", re.DOTALL)
+_QUOTED: Final = re.compile(r""""[^"]*"|'[^']*'""")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
@@ -40,7 +43,7 @@ class Entries:
     def begin_document(self, line: int) -> None:
         self.documents.append(settings_keys.Node({}, self._file, positions.PositionNode(line, 1)))
 
-    def add(self, line: int, name: str, text: str, includes: frozenset[str] = frozenset()) -> None:
+    def add(self, line: int, name: str, text: str | None, includes: frozenset[str] = frozenset()) -> None:
         if (first := self.current.get(name)) is None:
             mark = positions.PositionNode(line, 1, line, 1)
             self.current[name] = settings_keys.Node(text, self._file, mark, includes)
@@ -72,9 +75,12 @@ def read_env(file: str, text: str, earlier: Mapping[str, settings_keys.Node]) ->
     entries, left = Entries(file), yaml_text.ALIAS_CHARACTERS
     for name, value, (source, start), is_invalid in parser.parse_stream(io.StringIO(text)):
         line = start + source[: len(source) - len(source.lstrip())].count("\n")
-        if is_invalid or (name is not None and (value is None or not _VARIABLE.fullmatch(name))):
+        if is_invalid or (name is not None and not (_BARE_VARIABLE if value is None else _VARIABLE).fullmatch(name)):
             hint = "write NAME=VALUE, close each quote with nothing but a comment after it, and begin a comment with #"
             entries.reject(line, "this line is not an entry of a .env file", hint)
+        elif name is not None and value is None:
+            entries.warn(line, "this name has no `=`, so it is null and sets no variable")
+            entries.add(line, name, None)
         elif name is not None and value is not None:
             written = source.partition("=")[2].lstrip()
             if _FALSE_QUOTES.fullmatch(value) and not written.startswith(("'", '"')):
@@ -100,7 +106,7 @@ def _expand(
         node = entries.current.get(name) or earlier.get(name)
         if escape:
             yield match[0][1:], ""
-        elif node and (node.text or not colon):
+        elif node and node.value is not None and (node.text or not colon):
             yield node.text, name
         elif default is not None:
             yield default, ""
@@ -146,4 +152,6 @@ def _add_property(entries: Entries, line: int, name: str, text: str, source: str
             entries.warn(line, "this line has no `=`, so its first word becomes a name; begin a comment with #")
         elif text != text.strip() and "\\" not in source:
             entries.warn(line, "the value keeps the white space at its start or end, as in Java")
+        elif _QUOTED.fullmatch(text):
+            entries.warn(line, "the value keeps its quotes, as in Java")
         entries.add(line, name, text)

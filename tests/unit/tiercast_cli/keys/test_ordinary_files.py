@@ -23,6 +23,22 @@ def test_each_entry_of_an_env_file_is_a_key(name):
     assert keys(name, text) == {"A": "1", "b": "x y", "C": "1\n2 # 3", "D": "a\nb", "E": "", "F": "Hello: a=b#c"}
 
 
+@pytest.mark.parametrize(
+    ("name", "line", "value"),
+    [
+        (".env", "B", None),
+        (".env", "B=2\nB=2", "2"),
+        (".env", "B=\u201cx\u201d", "\u201cx\u201d"),
+        ("a.properties", 'B="x"', '"x"'),
+        ("a.properties", "B=x ", "x "),
+        ("a.properties", "B x", "x"),
+    ],
+)
+def test_a_line_that_may_be_meant_otherwise_draws_a_warning(name, line, value):
+    layers = kv_file.read([(name, f"A=1\n{line}\n")])
+    assert (layers.root.value["B"].value, len(layers.warnings)) == (value, 1)
+
+
 def test_a_reference_takes_an_earlier_entry_and_never_the_environment(monkeypatch):
     monkeypatch.setenv("TOKEN", "hunter2")
     top = "B=\"${A}/${E:-d}${E-d}${NONE:-n}\"\nC='${A}'\nD=\\${A} pa$$word\nT=${TOKEN}\n"
