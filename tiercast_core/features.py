@@ -78,7 +78,10 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
 
 DEFAULT_USER: Final = behaviour(14, "a server's default user", AffectedComponents.WORKER)
 
-IN_DOCUMENTS: Final[tuple[Feature, ...]] = ()
+IN_DOCUMENTS: Final[tuple[Feature, ...]] = (
+    *parameters(14, "process", "settings_keep_names"),
+    *parameters(14, "job", "settings_keep_names"),  # a job rejects it, but its type inherits the field
+)
 """The rows of `keys` and `parameters`."""
 
 IN_SOURCES: Final[tuple[Feature, ...]] = ()

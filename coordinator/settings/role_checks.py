@@ -26,6 +26,7 @@ class _Use(NamedTuple):
 
     folder: bytes
     json_name: str | None
+    keeps_names: bool
 
 
 def find_roles(ctx: context.RequestContext, prefix: bytes) -> dict[_Use, list[expansion.PlacedRole]]:
@@ -35,7 +36,8 @@ def find_roles(ctx: context.RequestContext, prefix: bytes) -> dict[_Use, list[ex
         if isinstance(name := placed.params.get("settings"), str) and placed.enabled and placed.site:
             folder = published_keys.absolute_key(name)
             if owned_folders.overlap(folder, prefix):
-                found[_Use(folder, placed.params.get("settings_json"))].append(placed)
+                keeps_names = bool(placed.params.get("settings_keep_names"))
+                found[_Use(folder, placed.params.get("settings_json"), keeps_names)].append(placed)
     return found
 
 
@@ -106,7 +108,7 @@ class Check:
         }
         if not texts and start < len(self._prefix):  # the rest of the role's folder may be unknown
             return
-        converter = settings_variables.choose_for_role(folder, use.json_name)
+        converter = settings_variables.choose_for_role(folder, use.json_name, keeps_names=use.keeps_names)
         shown = folder.removeprefix(key_names.ROOT)
         problems = [
             f"no change of {shown} can reach the program: {one.message}" for one in converter.find_errors(texts)

@@ -135,8 +135,8 @@ class ProcessRole:
         wanted = program.Program(new, current.context, current.notify_address)
         try:
             wanted.check()
-            is_other_folder = (new.settings, new.settings_json) != (old.settings, old.settings_json)
-            if new.settings is not None and is_other_folder and self._is_running():
+            uses = {(one.settings, one.settings_json, one.settings_keep_names) for one in (old, new)}
+            if new.settings is not None and len(uses) > 1 and self._is_running():
                 await role_settings.check_folder(wanted)
             await wanted.check_ports(taken=frozenset(process_params.ports(old)))
             await file_check.validate_files(wanted)

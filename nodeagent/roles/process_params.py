@@ -374,6 +374,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "the whole folder of `settings` as a JSON object, instead of a variable for each key."
         ),
     ] = None
+    settings_keep_names: Annotated[
+        bool,
+        _description(
+            "Whether each variable of `settings` has the name of its key as it is spelled, without the folder's name, "
+            "as in a `.env` file. Whoever writes the folder can then set almost any variable."
+        ),
+    ] = False
     settings_turns: Annotated[
         bool | None,
         _description(
@@ -451,10 +458,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def _check_settings(self) -> None:
         if (folder := self.settings) is None:
-            if self.settings_json is not None or self.settings_turns:
-                given = "settings_turns" if self.settings_turns else "settings_json"
-                raise ValueError(f"{given} requires settings, which names the folder")
+            for given in ("settings_turns", "settings_json", "settings_keep_names"):
+                if getattr(self, given):
+                    raise ValueError(f"{given} requires settings, which names the folder")
             return
+        if self.settings_keep_names and self.settings_json:
+            raise ValueError("settings_keep_names cannot be combined with settings_json, which keeps the names anyway")
         if self.ready.done:
             raise ValueError(
                 "settings cannot be combined with ready.done; run a program that exits with `tiercast kv exec --local`"
@@ -465,11 +474,14 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             )
         if not (folder.endswith("/") and folder.isprintable()):
             raise ValueError(f"settings must be a folder with its final slash, such as till/, but it is {folder!r}")
+        self._check_variables_of_settings(folder)
+
+    def _check_variables_of_settings(self, folder: str) -> None:
         own = {*self.environment, *(secret.environment for secret in self.secrets.values()), *_SET_BY_ROLE}
         if (name := self.settings_json) is not None and (name in own or name.startswith("TIERCAST_")):
             raise ValueError(f"settings_json must not name a variable that the role itself sets: {name!r}")
         try:
-            settings_variables.choose_for_role(folder, name)
+            settings_variables.choose_for_role(folder, name, keeps_names=self.settings_keep_names)
         except errors.UsageError as error:
             if name is not None:
                 raise ValueError(f"invalid settings_json: {error.message}") from None

@@ -26,6 +26,7 @@ Accepts = Callable[[Schema, str], bool]
 """Returns whether a name satisfies a schema."""
 
 MAX_DEPTH: Final = 64  # levels of folders; far more than settings have, and far less than Python's recursion limit
+SLASH: Final = "{slash}"  # in a part of a key, for a name that no enclosing mapping could hold as JSON
 PYDANTIC_DECIMAL: Final = r"^(?!^[-+.]*$)[+-]?0*"  # how the pattern begins that some versions write for `Decimal`
 
 _V = TypeVar("_V")
@@ -62,6 +63,15 @@ def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
             folder = folder.setdefault(part, {})
         folder[last] = keys[name]
     return document
+
+
+def unescape(name: str) -> str:
+    return name.replace(SLASH, "/")
+
+
+def unescape_names(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a nested folder with the names that its files had."""
+    return {unescape(name): unescape_names(one) if isinstance(one, dict) else one for name, one in document.items()}
 
 
 def matches_pattern(schema: Schema, name: str) -> bool:

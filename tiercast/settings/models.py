@@ -174,7 +174,7 @@ class Model(Generic[_M]):
                     functools.reduce(dict.__getitem__, parents, document)[last] = recorded.decode(name, text)
             for name, text in inner.items():
                 _insert(document, self._shape, name, text)
-            yield document
+            yield key_tree.unescape_names(document) if any(key_tree.SLASH in name for name in texts) else document
             if inner:  # the second reading may have left that value as text
                 return
 

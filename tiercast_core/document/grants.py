@@ -191,7 +191,7 @@ PARAMETERS: Mapping[str, Any] = {
     artifact_references.PARAMETER: {ANY_NAME: _check_name},
     "keys": _check_key_prefix,
     "settings": _check_key_prefix,
-    **_allow_all("settings_json settings_turns"),
+    **_allow_all("settings_json settings_keep_names settings_turns"),
     "nice": _check_nice,
     "io_priority": _check_io_priority,
     "standby_on": _PLACEMENT,

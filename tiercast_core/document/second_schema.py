@@ -16,7 +16,10 @@ PARAMETERS: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(
         references.JOBS, ("keys", "artifacts", "secrets", "parameters", "retries", "retry_delay", "follows")
     ),
-    references.PROCESS: ("keys", "artifacts", "secrets", "restart_when", "settings", "settings_json", "settings_turns"),
+    references.PROCESS: (
+        *("keys", "artifacts", "secrets", "restart_when"),
+        *("settings", "settings_json", "settings_keep_names", "settings_turns"),
+    ),
 }
 """The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and
 `{site}`, `{server}` and `{role}`.

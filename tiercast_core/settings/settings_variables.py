@@ -17,6 +17,7 @@ VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
 TOTAL_BYTES = 1024 * 1024  # half of what Linux usually allows for the arguments and the environment
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+_KEPT_NAME = re.compile(r"\w[\w.:/*\[\]-]*", re.ASCII)
 _RUNS_CODE = re.compile(
     r"(LD|DYLD|GIT|NPM_CONFIG|LUA|CORECLR|DOTNET_STARTUP|BASH_FUNC)_\w*|PYTHON([A-Z]+)|PERL5?(OPT|LIB|DB)|RUBY(OPT|LIB)"
     r"|PATH|HOME|SHELL|SHELLOPTS|PS4|IFS|BASH_ENV|ZDOTDIR|GCONV_PATH|GLIBC_TUNABLES|LOCPATH|CLASSPATH|GEM_(HOME|PATH)"
@@ -53,11 +54,11 @@ class Converter(abc.ABC):
 class Variables(Converter):
     """Gives each key a variable of its own, unless the key is null."""
 
-    def __init__(self, name_prefix: str, separator: str = "_") -> None:
-        self._name_prefix, self._separator = name_prefix, separator
+    def __init__(self, name_prefix: str, separator: str = "_", *, keeps_names: bool = False) -> None:
+        self._name_prefix, self._separator, self._keeps_names = name_prefix, separator, keeps_names
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 the protocol's parameter
-        found, texts = [], key_tree.drop_placeholders(texts)
+        found, texts = [], {} if self._keeps_names else key_tree.drop_placeholders(texts)
         if foreign := wording.listing(key for key in sorted(texts) if not key.isascii()):
             found.append(f"the variables of these keys have _ in place of each character outside ASCII: {foreign}")
         return found + [
@@ -67,6 +68,8 @@ class Variables(Converter):
         ]
 
     def _to_name(self, key: str) -> str:
+        if self._keeps_names:
+            return key_tree.unescape(key.replace("/", self._separator))
         return self._separator.join(_to_parts(key))
 
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:
@@ -85,9 +88,10 @@ class Variables(Converter):
             name = self._name_prefix + self._to_name(key)
             if keys.setdefault(name, key) != key:
                 yield errors.UsageError(f"the keys {keys[name]} and {key} would both set {name}", hint="rename one")
-            if not _NAME.fullmatch(name):
-                yield errors.UsageError(f"the key {key} has no valid name as a variable", hint="give an --env-prefix")
-            if _RUNS_CODE.fullmatch(name):
+            if not (_KEPT_NAME if self._keeps_names else _NAME).fullmatch(name):
+                hint = "rename the key" if self._keeps_names else "give an --env-prefix"
+                yield errors.UsageError(f"the key {key} has no valid name as a variable", hint=hint)
+            if _RUNS_CODE.fullmatch("_".join(_to_parts(name)) if self._keeps_names else name):  # npm ignores the case
                 hint = "rename the key, or choose another --env-prefix"
                 yield errors.UsageError(f"the key {key} would set {name}, which can run other code", hint=hint)
             if "\0" in text:
@@ -119,7 +123,7 @@ class JsonVariable(Converter):
         values = {key: text if key in secret_names else types.to_json(key, text) for key, text in kept}
         if not values:
             raise _no_keys()
-        whole = msgspec.json.encode(types.arrange(key_tree.nest(values))).decode()
+        whole = msgspec.json.encode(key_tree.unescape_names(types.arrange(key_tree.nest(values)))).decode()
         whole = _NOT_ASCII.sub(lambda match: json.dumps(match[0])[1:-1], whole)  # no locale can damage an escape
         if (size_bytes := len(f"{self._name}={whole}")) > VARIABLE_BYTES:
             raise _too_large("the folder's JSON", size_bytes)
@@ -141,12 +145,16 @@ def _no_keys() -> errors.UsageError:
 
 
 def _to_parts(key: str) -> list[str]:
-    return re.sub(r"[^A-Za-z0-9/]", "_", key).upper().split("/")
+    return re.sub(r"[^A-Za-z0-9/]", "_", key.replace(key_tree.SLASH, "_")).upper().split("/")
 
 
-def choose_names(prefix: str, env_prefix: str | None = None, separator: str = "_") -> Variables:
+def choose_names(
+    prefix: str, env_prefix: str | None = None, separator: str = "_", *, keeps_names: bool = False
+) -> Variables:
     """Return the converter for a folder. By default, the names begin with the folder's name, as in SHOP_DB_PORT."""
-    if env_prefix is None:
+    if keeps_names and not env_prefix:
+        env_prefix = ""
+    elif env_prefix is None:
         folder = "_".join(_to_parts(key_names.absolute(prefix).removeprefix(key_names.ROOT))).strip("_")
         if not (env_prefix := f"{folder}_")[0].isalpha():
             hint = "name a folder, such as shop/, or give an --env-prefix"
@@ -155,9 +163,9 @@ def choose_names(prefix: str, env_prefix: str | None = None, separator: str = "_
         raise errors.UsageError(f"--env-prefix cannot begin the name of a variable: {env_prefix!r}")
     if not (separator and _NAME.fullmatch(f"_{separator}")):
         raise errors.UsageError(f"--separator must consist of letters, digits or underscores: {separator!r}")
-    return Variables(env_prefix, separator)
+    return Variables(env_prefix, separator, keeps_names=keeps_names)
 
 
-def choose_for_role(folder: str, json_name: str | None) -> Converter:
-    """Return the converter for the parameters `settings` and `settings_json`."""
-    return choose_names(folder) if json_name is None else JsonVariable(json_name)
+def choose_for_role(folder: str, json_name: str | None, *, keeps_names: bool = False) -> Converter:
+    """Return the converter for the parameters `settings`, `settings_json` and `settings_keep_names`."""
+    return choose_names(folder, keeps_names=keeps_names) if json_name is None else JsonVariable(json_name)

@@ -78,7 +78,10 @@ def convert(target: program.Program, snapshot: settings_feed.Snapshot) -> dict[s
 
 
 def _choose_converter(target: program.Program) -> settings_variables.Converter:
-    return settings_variables.choose_for_role(target.params.settings or "", target.params.settings_json)
+    params = target.params
+    return settings_variables.choose_for_role(
+        params.settings or "", params.settings_json, keeps_names=params.settings_keep_names
+    )
 
 
 def _to_texts(snapshot: settings_feed.Snapshot) -> dict[str, str]:

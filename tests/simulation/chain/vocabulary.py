@@ -89,7 +89,7 @@ KEYS = {
         **_all(STEP, "schedule parameters retries retry_delay follows settings settings_turns"),
         **_all(NOT_SIMULATED, "files reload check applied health pre_start post_stop"),
         **_all(NOT_SIMULATED, "user group umask nice io_priority limits"),
-        **_all(UNUSED, "settings_json start_after keys standby_on spread timeout catch_up"),
+        **_all(UNUSED, "settings_json settings_keep_names start_after keys standby_on spread timeout catch_up"),
         **_all(STEP, "identity group_identity"),
     },
     "Ready": {

@@ -218,7 +218,7 @@ def _advise_on_env_file(folder: str) -> str:
     return (
         "note: a .env file often has passwords, but keys are not secret; store each password with `tiercast secret put "
         f"{shlex.quote(name + 'NAME')}` and remove its line; `tiercast kv exec {shlex.quote(name)} --secrets "
-        f"{shlex.quote(name)} --env-prefix '' -- COMMAND` then passes both kinds under their own names"
+        f"{shlex.quote(name)} --keep-names -- COMMAND` then passes both kinds under their own names"
     )
 
 

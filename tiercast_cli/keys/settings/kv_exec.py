@@ -87,6 +87,11 @@ _restart_options = options.combine(
     "--env-prefix", metavar="TEXT", help="Begin the names with this text, which may be empty, instead of PREFIX."
 )
 @click.option(
+    "--keep-names",
+    is_flag=True,
+    help="Give each variable the name of its key as it is spelled, without PREFIX, as a .env file does.",
+)
+@click.option(
     "--separator",
     default="_",
     metavar="TEXT",
@@ -124,7 +129,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     `tiercast exec`.
     """
     console, words = session.current(), kv_programs.program()
-    variables = _choose_converter(prefix, given.pop("env_json"), given.pop("env_prefix"), given.pop("separator"))
+    variables = _choose_converter(prefix, *map(given.pop, ("env_json", "env_prefix", "separator", "keep_names")))
     secret_cache, allow_empty, wants_base = map(given.pop, ("secret_cache", "allow_empty", "base"))
     restarts = _read_restart_options(given)
     if (allow_empty or secret_cache is not None) and secrets is None:
@@ -182,12 +187,12 @@ def _run_once(
 
 
 def _choose_converter(
-    prefix: str, json_name: str | None, env_prefix: str | None, separator: str
+    prefix: str, json_name: str | None, env_prefix: str | None, separator: str, keeps_names: bool
 ) -> settings_variables.Converter:
     if json_name is None:
-        return settings_variables.choose_names(prefix, env_prefix, separator)
-    if env_prefix is not None or separator != "_":
-        raise errors.UsageError("--env-json cannot be used with --env-prefix or --separator")
+        return settings_variables.choose_names(prefix, env_prefix, separator, keeps_names=keeps_names)
+    if env_prefix is not None or separator != "_" or keeps_names:
+        raise errors.UsageError("--env-json cannot be used with --env-prefix, --separator or --keep-names")
     converter = settings_variables.JsonVariable(json_name)
     if json_name in session.current().environment:
         hint = "unset the variable, and move its settings into the folder"

@@ -189,7 +189,10 @@ def raise_for(found: Sequence[findings.Finding], layers: Layers, schemas: Mappin
 
 def _convert(layers: Layers, schemas: Mapping[str, settings_keys.Schema], stored: Mapping[str, str]) -> Keys:
     conversion = settings_keys.Conversion(schemas)
-    conversion.add_folder(layers.root, conversion.root)
+    root = layers.root
+    if conversion.root.schema is settings_keys.NO_SCHEMA:  # a schema would not recognise an escaped name
+        root = root._replace(value={name.replace("/", key_tree.SLASH): one for name, one in root.value.items()})
+    conversion.add_folder(root, conversion.root)
     conversion.check_dotted_names()
     conversion.mistakes |= layers.mistakes
     known = conversion.settle_mistakes(stored)
@@ -205,7 +208,10 @@ def format_file(keys: Mapping[str, str], form: str, folder: str = "", schemas: I
     keys = {name: text for name, text in keys.items() if not key_names.is_type_marker(name)}
     owned = index_schemas(folder, (one for one in schemas if one.owned))
     conversion = settings_keys.Conversion(owned)
-    text = format_document(spell(types.arrange(key_tree.nest(keys)), conversion.root, conversion, form, types), form)
+    document = spell(types.arrange(key_tree.nest(keys)), conversion.root, conversion, form, types)
+    if "" not in index_schemas(folder, schemas):
+        document = {key_tree.unescape(name): one for name, one in document.items()}
+    text = format_document(document, form)
     try:
         found = _convert(read([("", text)]), owned, keys).texts
     except errors.TooLargeError:

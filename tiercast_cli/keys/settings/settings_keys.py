@@ -190,7 +190,7 @@ class Conversion:
             elif _is_key_name(name):
                 self.add(below, child)
             else:
-                hint = "a key's own name cannot be empty or have a slash; put the entry into a nested mapping"
+                hint = "a name that is empty or has a slash needs an enclosing mapping, which becomes one key"
                 where = f" in {place.shown + '/'!r}" if place.shown else ""
                 self._reject(below, f"invalid name{'' if place.is_secret else f' {name!r}'}{where}", hint, at_key=True)
 
@@ -247,7 +247,9 @@ class Conversion:
         """Add the mistakes to the errors if they would change the keys in `stored`. Return the others as warnings."""
         changed = {name for name, text in self.texts.items() if stored.get(name) != text}
         affected = (
-            changed | key_tree.folders(changed) | (key_tree.folders(stored.keys() - self.texts) - self.texts.keys())
+            changed
+            | key_tree.folders(changed)
+            | (key_tree.folders(key_tree.drop_placeholders(stored).keys() - self.texts) - self.texts.keys())
         )
         warnings = []
         for name, one in self.mistakes.items():

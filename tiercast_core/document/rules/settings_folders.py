@@ -11,7 +11,7 @@ _RESTART = "--restart"
 _OTHER_VARIABLES = frozenset({"--env-prefix", "--separator", "--secrets"})  # options without a counterpart in a role
 _USE_SETTINGS = (
     "run the program itself, and name its published folder in the parameter `settings` of `tiercast/2`; "
-    "`settings_json` replaces --env-json"
+    "`settings_json` replaces --env-json, and `settings_keep_names` replaces --keep-names"
 )
 
 

@@ -27,6 +27,8 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"settings": "/kv/"}, "must begin with a letter"),
         ({"settings": "24h/"}, "must begin with a letter"),
         ({"settings_json": "NODE_CONFIG"}, "requires settings"),
+        ({"settings_keep_names": True}, "requires settings"),
+        ({"settings": "till/", "settings_json": "A", "settings_keep_names": True}, "cannot be combined"),
         ({"settings_turns": True, "ready": {"tcp": 80}}, "settings_turns requires settings"),
         ({"settings": "till/", "settings_json": "NODE_OPTIONS"}, "can run other code"),
         ({"settings": "till/", "settings_json": "a-b"}, "invalid name"),

@@ -9,6 +9,7 @@ import msgspec
 import pydantic
 import pytest
 
+from tests.support import settings_folders
 from tiercast.common import key_shapes, key_tree
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys.settings import kv_file
@@ -132,7 +133,7 @@ def test_keys_without_a_document_are_rejected(names):
 def test_a_mapping_with_a_name_that_is_no_part_of_a_key_is_one_key(name):
     assert kv_file.parse("file", f"db: {{{name!r}: x}}") == {"db": f'{{"{name}":"x"}}'}
     with pytest.raises(findings.InvalidError) as raised:
-        kv_file.parse("file", f"{name!r}: x")
+        settings_folders.to_keys({"type": "object"}, f"{name!r}: x")
     assert "invalid name" in raised.value.findings[0].message
 
 

@@ -3,6 +3,7 @@
 import json
 import pathlib
 
+import pydantic
 import pytest
 
 from tests.support import history_world
@@ -11,6 +12,7 @@ from tiercast import errors
 from tiercast.common import decoding
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys.settings import kv_file, settings_size
+from tiercast_core.settings import settings_variables
 
 
 def keys(name, text, *profiles):
@@ -203,10 +205,28 @@ async def test_the_command_names_the_profiles_that_it_skips(world):
 @pytest.mark.anyio
 async def test_an_export_gives_names_with_a_slash_back(world):
     document = {"port": 1, "limits": {"/api/pay": 5, "a": {"b": 1}}, "node": {"selector": {"example.org/os": "linux"}}}
+    document |= {"/health": {"open": True}, "cors.[/**].origins": "*"}
     assert (await apply(world, {"a.json": json.dumps(document)})).exit == 0
     assert (await world.tiercast("kv", "export", "flags/", "-o", "json")).json() == document
     exported = await world.tiercast("kv", "export", "flags/", "-o", "yaml")
     assert (await apply(world, {"a.yaml": exported.out}, "--prune")).out == "no changes\n"
+
+
+def test_a_slash_at_the_top_of_a_file_reaches_a_program_unchanged():
+    texts = keys("a.properties", "cors.[/**].origins=*\n/pay=open\n")
+    expected = {"cors.[/**].origins": "*", "/pay": "open"}
+    assert json.loads(settings_variables.JsonVariable("A").convert(texts)["A"]) == expected
+    assert folders.load(pydantic.RootModel[dict[str, str]], texts)[0].root == expected
+
+
+def test_the_entries_of_an_env_file_can_keep_their_names():
+    entries = {"DB_HOST": "a", "http_proxy": "b", "HTTP_PROXY": "c", "Logging__Level": "d", "my.name": "e"}
+    texts = keys(".env", "".join(f"{name}={value}\n" for name, value in entries.items()))
+    converter = settings_variables.choose_for_role("shop/", None, keeps_names=True)
+    assert converter.convert(texts) == entries
+    for name in ("LD_PRELOAD", "npm_config_script-shell", "a=b", "BASH_FUNC_ls%%"):
+        with pytest.raises(errors.UsageError):
+            converter.convert({name: "x"})
 
 
 @pytest.mark.anyio
@@ -227,8 +247,9 @@ async def test_a_mistake_in_a_layer_is_an_error_unless_it_is_stored(world, layer
     assert (done.exit, remedy in done.stderr, await world.values()) == (3, True, {})
     for name, value in stored.items():
         await world.put(f"flags/{name}", value)
-    done = await apply(world, files, "--prune")
-    assert (done.exit, remedy in done.stderr, (await world.values())["size"]) == (0, True, "3")
+    for size in "45":
+        done = await apply(world, files | {"size.yaml": f"size: {size}"}, "--prune")
+        assert (done.exit, remedy in done.stderr, (await world.values())["size"]) == (0, True, size)
 
 
 def test_a_list_in_a_text_field_is_an_error_unless_it_is_stored_or_quoted():

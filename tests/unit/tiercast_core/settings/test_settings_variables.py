@@ -1,11 +1,13 @@
 """A folder of keys as separate variables, and as one JSON variable."""
 
+import contextlib
 import json
 
 import pytest
 
 from tests.support import settings_folders
 from tiercast import errors
+from tiercast_cli.console.output import findings
 from tiercast_core.settings import settings_variables
 
 
@@ -60,12 +62,14 @@ def test_every_unusable_key_is_found():
 
 @pytest.mark.parametrize("owned", [True, False])
 @pytest.mark.parametrize(
-    ("types", "value", "warns"),
+    ("types", "value", "is_rejected"),
     [("string", "[a, b]", True), (["string", "null"], "{}", True), (["string", "array"], "[a]", False)],
 )
-def test_a_list_or_a_mapping_for_a_text_field_causes_a_warning(types, value, warns, owned):
-    found = settings_folders.to_keys({"properties": {"hosts": {"type": types}}}, f"hosts: {value}", owned=owned)
-    assert any("JSON text" in one and "hosts" in one for one in found.warnings) == warns
+def test_a_list_or_a_mapping_for_a_text_field_is_rejected(types, value, is_rejected, owned):
+    with pytest.raises(findings.InvalidError) if is_rejected else contextlib.nullcontext():
+        assert settings_folders.to_keys(
+            {"properties": {"hosts": {"type": types}}}, f"hosts: {value}", owned=owned
+        ).texts
 
 
 def test_a_mapping_with_names_is_no_value_for_a_text_field():
