@@ -386,7 +386,7 @@ def _commit(console: session.Session, plan: Plan) -> kv.Done | None:
     done = kv_requests.write_if_unchanged(
         console, writes, folder=plan.guard, schema=plan.schemas.change, sections=plan.sections_change
     )
-    return done if done.succeeded else None
+    return msgspec.structs.replace(done, responses=done.responses[: len(plan.changes)]) if done.succeeded else None
 
 
 def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run: bool) -> staged_changes.Change | None:
