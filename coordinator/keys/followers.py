@@ -6,12 +6,17 @@ from typing import Final
 import anyio
 import msgspec
 
+from coordinator.keyspace import owned_folders, transactions
 from coordinator.request import context
-from coordinator.state import bootstrap
+from coordinator.state import bootstrap, keys
+from coordinator.store import commands
 from tiercast.api import readers
+from tiercast.common import key_names
 from tiercast_core.propagation.keys import reader_table
 
 COLLECTING_S: Final = readers.REPORT_S + 2 * readers.ATTEMPT_S  # the first attempt may go to the previous leader
+REMEMBERED_BYTES: Final = 64 * 1024  # beyond that, a new leader expects reports on every key
+FORGET_S: Final = 600.0  # between two checks for folders that no longer have a program
 
 
 class Reports:
@@ -21,6 +26,9 @@ class Reports:
         self.table = reader_table.Table()
         self.waits: dict[anyio.Event, dict[reader_table.Key, reader_table.FolderSummary]] = {}
         """The programs that each request still waits for. Its event is set when none is left."""
+        self.remembered: frozenset[str] | None = None
+        """The folders that the store lists for the next leader, once they have been read."""
+        self.forgets_at = 0.0
 
 
 def collecting_s(ctx: context.RequestContext) -> float:
@@ -28,6 +36,55 @@ def collecting_s(ctx: context.RequestContext) -> float:
     if ctx.leadership is not None and (ctx.state.version.generation, ctx.leadership.term) == (bootstrap.GENERATION, 1):
         return 0.0
     return max(0.0, ctx.began_at + COLLECTING_S - ctx.clock.monotonic())
+
+
+def note_folder(ctx: context.RequestContext, folder: str) -> None:
+    """Wake `remember_folders` before the first report on a folder is recorded."""
+    reports = ctx.component(Reports)
+    if folder not in reports.table.by_folder and folder not in (reports.remembered or ()):
+        ctx.notifier.notify()
+
+
+async def _read_remembered(ctx: context.RequestContext) -> frozenset[str]:
+    reports = ctx.component(Reports)
+    if reports.remembered is None:
+        item = await ctx.store.get(keys.KV_FOLLOWED)
+        if reports.remembered is None:
+            reports.remembered = msgspec.json.decode(item.value if item else b"[]", type=frozenset[str])
+    return reports.remembered
+
+
+async def remember_folders(ctx: context.RequestContext) -> float | None:
+    """Store on which folders clients report, so that a new leader delays only the changes of those folders."""
+    reports, now = ctx.component(Reports), ctx.clock.monotonic()
+    if ctx.kv is None or not (reports.table.by_folder or reports.remembered):
+        return None
+    stored = wanted = await _read_remembered(ctx)
+    if now >= (reports.forgets_at or ctx.began_at + FORGET_S):
+        reports.forgets_at, wanted = now + FORGET_S, frozenset()
+    if key_names.ROOT not in wanted:
+        wanted = wanted.union(reports.table.by_folder)
+    if sum(map(len, wanted)) > REMEMBERED_BYTES:
+        wanted = frozenset({key_names.ROOT})
+    if wanted != stored:
+        put = commands.put(keys.KV_FOLLOWED, msgspec.json.encode(sorted(wanted)))
+        await ctx.kv.commit(transactions.Branches(success=(put,)))
+        reports.remembered = wanted
+    return FORGET_S if wanted else None
+
+
+async def may_lack_reports(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool:
+    """Return whether a client that reads one of these keys may not have reported to this leader yet."""
+    if not collecting_s(ctx):
+        return False
+    return any(owned_folders.touches(written, one.encode()) for one in await _read_remembered(ctx))
+
+
+def has_reports(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool:
+    """Return whether a client of the coordinator reports on these keys, or has failed and may start again."""
+    table = ctx.component(Reports).table
+    ended = (one.prefix.encode() for one in table.find_ended(key_names.ROOT, ctx.clock.monotonic()))
+    return any(_find_folders(table, written)) or any(owned_folders.touches(written, one) for one in ended)
 
 
 def is_followed(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool | msgspec.UnsetType:

@@ -64,9 +64,17 @@ async def parse_change(request: kv.SchemaChange, within: bytes) -> SchemaUpdate:
 
 
 async def commit(
-    ctx: context.RequestContext, caller: context.Caller, request: kv.Txn, branches: transactions.Branches, key: str
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    request: kv.Txn,
+    branches: transactions.Branches,
+    key: str,
+    *,
+    records: tuple[commands.Put, ...] = (),
 ) -> port.TxnResult:
-    """Like `Keyspace.commit`, for the `branches` that were translated from `request`. `key` is the idempotency key."""
+    """Like `Keyspace.commit`, for the `branches` that were translated from `request`. `key` is the idempotency key, and
+    the folder's `records` are stored with the success branch.
+    """
     space, guard = ctx.kv, request.folder
     assert space is not None, "the leader always has a keyspace"
     if guard is msgspec.UNSET:
@@ -85,15 +93,17 @@ async def commit(
     branches = msgspec.structs.replace(branches, fingerprint=fingerprint)
     async with space.hold(prefix) as commit_held:
         if changes_schema := change.is_needed(space.owned):
-            check_rights(ctx, caller, change)
+            check_rights(ctx, caller, change.prefix, "schema")
         if not await is_unchanged(space, prefix, guard):  # a repeated request gets its first result in this way
             return await commit_held(msgspec.structs.replace(branches, compare=(_FALSE,), success=()), key)
         site_folders = _changed_site_folders(space, prefix, branches.success, change, request.sections)
         if changes_schema:
             await check_result(space, change, branches.success, is_complete=change.prefix not in site_folders)
-        success = branches.success
+        success = (*branches.success, *records)
         for folder, items in site_folders.items():
-            success += await _site_writes(ctx, folder, branches.success, change.resulting(space.owned, folder), items)
+            writes = await _site_writes(ctx, folder, branches.success, change.resulting(space.owned, folder), items)
+            is_plain = items is None and not changes_schema and _spares_early_stage(space, folder, branches.success)
+            success += () if is_plain else writes
         try:
             if not changes_schema:
                 return await commit_held(msgspec.structs.replace(branches, success=success), key)
@@ -101,11 +111,23 @@ async def commit(
             write = commands.put(store_key, change.schema.text) if change.schema else commands.delete(store_key)
             if change.schema is not None:  # only now, because other folders may have been added during the check
                 space.owned.check_room(change.prefix, space.server_keys.templates)
-            with space.usage.recording(change.prefix):
-                return await commit_held(msgspec.structs.replace(branches, success=(*success, write)), key)
+            return await commit_held(msgspec.structs.replace(branches, success=(*success, write)), key)
         finally:
             if site_folders:  # the document may have changed during the check, so wake the controller
                 ctx.views_changed()
+
+
+def _spares_early_stage(space: transactions.Keyspace, folder: bytes, success: Sequence[commands.Operation]) -> bool:
+    """Return whether the folder has an early stage that continues, and whose rows must therefore stay."""
+    if not space.owned.table_of(folder).staged_sites:
+        return False
+    return folder not in space.owned.early_stages_ended_by(list_written(success))
+
+
+def list_written(operations: Sequence[commands.Operation]) -> list[tuple[bytes, bool]]:
+    """Return the keys that some operations write or delete, each with whether it stands for a prefix."""
+    writes = (one for one in operations if not isinstance(one, commands.Range))
+    return [(one.key, isinstance(one, commands.Delete) and bool(one.end)) for one in writes]
 
 
 def _changed_site_folders(
@@ -155,12 +177,13 @@ def _check_shape(request: kv.Txn, guard: kv.FolderGuard, branches: transactions.
             raise errors.UsageError(f"the transaction writes {upward_keys.format_key(one.key)}, outside its `folder`")
 
 
-def check_rights(ctx: context.RequestContext, caller: context.Caller, change: SchemaUpdate) -> None:
-    shown = upward_keys.format_key(change.prefix)
-    key_access.Rights(caller.person, ctx.master_domain).check_write(change.prefix)
-    if not caller.person.has_added_right(scopes.SCHEMA, change.prefix.decode()):
+def check_rights(ctx: context.RequestContext, caller: context.Caller, folder: bytes, part: str) -> None:
+    """Raise `NotAllowedError` unless the caller may change a folder's schema, and therefore its saved stages."""
+    shown = upward_keys.format_key(folder)
+    key_access.Rights(caller.person, ctx.master_domain).check_write(folder)
+    if not caller.person.has_added_right(scopes.SCHEMA, folder.decode()):
         raise errors.NotAllowedError(
-            f"this token may not change the schema of {shown}",
+            f"this token may not change the {part} of {shown}",
             hint=f"nothing was written; ask an administrator for a token with the scope schema:{shown}",
         )
 

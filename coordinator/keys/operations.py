@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator.keys import acks, followers, guarded, key_leases, previous_values, replay, staged_writes
 from coordinator.keys.outbox import backlogs
-from coordinator.keyspace import ack_keys, ceilings, history_recorder, key_access, transactions
+from coordinator.keyspace import ack_keys, ceilings, history_recorder, key_access, owned_folders, transactions
 from coordinator.request import context
 from coordinator.state import keys, leadership
 from coordinator.store import commands, port
@@ -385,7 +385,9 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
     owned = [
         one.prefix for readable in access.rights.prefixes(writes=False) for one in space.owned.overlapping(readable)
     ]
-    recorded = published_keys.drop_nested_prefixes((*published_keys.history_prefixes(ctx.state.document), *owned))
+    visible = [(one, True) for one in access.rights.prefixes(writes=False)]
+    applied = (one for one in space.owned.recorded if owned_folders.touches(visible, one))
+    recorded = published_keys.drop_nested_prefixes((*published_keys.history_prefixes(ctx.state.document), *applied))
     return kv_types.Usage(
         revision=counted.revision,
         keys=counted.keys,
@@ -402,6 +404,7 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
         guarded_keys=limits.KV_CHECKED_KEYS,
         sections_bytes=limits.KV_SECTIONS_BYTES,
         hides_types=True,
+        decides_stages=True,
     )
 
 
@@ -424,10 +427,12 @@ async def delete(ctx: context.RequestContext, caller: context.Caller, request: k
     )
 
 
-async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv_types.Txn) -> kv_types.Done:
+async def txn(
+    ctx: context.RequestContext, caller: context.Caller, arguments: kv_types.Txn, records: tuple[commands.Put, ...] = ()
+) -> kv_types.Done:
     """Run a user's transaction atomically. Raises `UsageError` if the transaction is malformed, `TooLargeError` if
     it exceeds a size limit, `NotAllowedError` if the caller may not access one of its keys, or any error of
-    `Keyspace.commit`.
+    `Keyspace.commit`. `guarded.commit` describes `records`.
     """
     access = Access(ctx, caller)
     registrations = [
@@ -443,21 +448,22 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: kv
     )
     if has_records := bool(arguments.schema or arguments.sections):
         access.charge(guarded.SCHEMA_COST)
-    check(branches, may_be_empty=has_records)
+    check(branches, may_be_empty=has_records or bool(records))
     await check_leases_and_deletes(access, branches)
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
     hidden = await _count_markers(access, branches)
     overriding_sites = 0
     staged_folders: tuple[str, ...] = ()
     if arguments.folder is msgspec.UNSET and not has_records:
-        piloted = access.space.owned.folders_in_early_stages()
+        piloted = access.space.owned.early_stages_ended_by(guarded.list_written(branches.success + branches.failure))
         result = await key_leases.commit(ctx, caller, arguments, branches, request)
-        staged_folders = tuple(one.decode() for one in piloted if _has_changed(one, arguments, branches, result))
+        changed = _list_written(branches, result) if piloted and not result.repeated else []
+        staged_folders = tuple(one.decode() for one in piloted if owned_folders.touches(changed, one))
         if (owned := access.space.owned).sections:
             overriding_sites = len(owned.sites_spared_by_write(_list_written(branches, result), ctx.state.document))
     else:
         access.charge(min(arguments.folder.count, limits.KV_CHECKED_KEYS) if arguments.folder else 0)
-        result = await guarded.commit(ctx, caller, arguments, branches, request)
+        result = await guarded.commit(ctx, caller, arguments, branches, request, records=records)
     operations = arguments.success if result.succeeded else arguments.failure
     results, written = result.responses, _list_written(branches, result)
     if has_records and arguments.folder:
@@ -495,25 +501,7 @@ async def _count_markers(access: Access, branches: transactions.Branches) -> dic
 
 
 def _list_written(branches: transactions.Branches, result: port.TxnResult) -> list[tuple[bytes, bool]]:
-    """Return the keys that a transaction has written or deleted, each with whether it stands for a prefix."""
-    return [
-        (one.key, isinstance(one, commands.Delete) and bool(one.end))
-        for one in (branches.success if result.succeeded else branches.failure)
-        if not isinstance(one, commands.Range)
-    ]
-
-
-def _has_changed(
-    folder: bytes, arguments: kv_types.Txn, branches: transactions.Branches, result: port.TxnResult
-) -> bool:
-    """Return whether a transaction has deleted keys in a folder, or has written one without a lease."""
-    requested = arguments.success if result.succeeded else arguments.failure
-    executed = branches.success if result.succeeded else branches.failure
-    return not result.repeated and any(
-        response.count if isinstance(response, port.Deleted) else item.op == "put" and not (item.lease or item.ttl_s)
-        for item, one, response in zip(requested, executed, result.responses, strict=False)
-        if one.key.startswith(folder) or (item.prefix and folder.startswith(one.key))
-    )
+    return guarded.list_written(branches.success if result.succeeded else branches.failure)
 
 
 def check(branches: transactions.Branches, *, may_be_empty: bool = False) -> None:

@@ -13,7 +13,7 @@ from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import site_values
 from tiercast.common import limits
-from tiercast_core.document import model, upward_keys
+from tiercast_core.document import model, published_keys, upward_keys
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.propagation.keys import site_table
 from tiercast_core.support import long_work
@@ -25,13 +25,26 @@ class _Audiences:
     def __init__(self) -> None:
         self.document: model.Document | None = None
         self.by_folder: dict[bytes, sections.Audience] = {}
+        self.published: set[bytes] = set()
+
+
+def _follow_document(ctx: context.RequestContext) -> _Audiences:
+    if (known := ctx.component(_Audiences)).document is not (document := ctx.state.document):
+        known.document, known.by_folder = document, {}
+        known.published = set[bytes]().union(*published_keys.by_site(document).values())
+    return known
+
+
+def is_published(ctx: context.RequestContext, selected: Sequence[tuple[bytes, bool]]) -> bool:
+    """Return whether any site gets one of some keys, each of which comes with whether it stands for a prefix."""
+    return any(owned_folders.touches(selected, one) for one in _follow_document(ctx).published)
 
 
 def audience(ctx: context.RequestContext, folder: bytes) -> sections.Audience:
     """Return the sites of a folder. The result is the same object until the document changes."""
-    known = ctx.component(_Audiences)
-    if known.document is not ctx.state.document or len(known.by_folder) > limits.KV_OWNED_FOLDERS:
-        known.document, known.by_folder = ctx.state.document, {}
+    known = _follow_document(ctx)
+    if len(known.by_folder) > limits.KV_OWNED_FOLDERS:
+        known.by_folder = {}
     if folder not in known.by_folder:
         known.by_folder[folder] = sections.find_audience(ctx.state.document, folder)
     return known.by_folder[folder]

@@ -84,7 +84,7 @@ class Recorder:
         self.last_deletion = 0
         """No key of a user has been deleted after this revision, inside or outside the prefixes."""
         self.prefixes: tuple[bytes, ...] = ()
-        """`keys.history` and the owned folders. After a change, `reset` must be called before the next write."""
+        """`keys.history` and the recorded folders. After a change, `reset` must be called before the next write."""
         self.written = 0
         """The revision of the last transaction that is known to have stored a record."""
         self._revision = 0

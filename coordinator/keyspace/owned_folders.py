@@ -1,5 +1,5 @@
 """Holds the schemas of the *owned folders*, each of which has its schema in the store instead of the document, and
-their sections, site tables and staged changes.
+their sections. Any folder can also have a history of its own, saved stages, a site table and a staged change.
 
 Invariant: owned folders overlap neither each other nor the prefixes of the servers' keys.
 """
@@ -16,13 +16,14 @@ from coordinator.keyspace.stages import record
 from coordinator.state import keys
 from coordinator.store import port
 from tiercast import errors
+from tiercast.api import staged_changes
 from tiercast.common import limits
 from tiercast_core import names
 from tiercast_core.document import model, upward_keys
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.propagation.keys import site_table
 
-RECORDS = (*keys.FOLDER_RECORDS, keys.KV_SITE_TABLES, keys.KV_STAGED)
+RECORDS = (*keys.FOLDER_RECORDS, keys.KV_SITE_TABLES, keys.KV_STAGED, keys.KV_FOLDERS)
 _Sections = sections.Sections  # within `OwnedFolders`, an attribute has the module's name
 
 
@@ -46,6 +47,13 @@ class Schema:
         return len({msgspec.json.encode(msgspec.json.decode(one.text), order="sorted") for one in (self, other)}) == 1
 
 
+class Defaults(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The record of a folder that has been applied or staged."""
+
+    stages: tuple[str, ...] | None = None
+    stage_s: float | None = None
+
+
 class _StoredTable:
     def __init__(self, item: port.KeyValue) -> None:
         self.item = item
@@ -66,6 +74,9 @@ class OwnedFolders:
         self.site_folders: tuple[bytes, ...] = ()
         """The folders with sections or a site table. A table outlasts the sections while it has inherit cells."""
         self.staged: dict[bytes, record.Stored] = {}
+        self.applied: dict[bytes, Defaults] = {}
+        self.recorded: tuple[bytes, ...] = ()
+        """The owned and the `applied` folders, which have a history."""
         self.followed: tuple[bytes, ...] = ()
         """The `site_folders`, and the folders with a staged change."""
         self.last_writes: dict[bytes, int] = {}
@@ -74,7 +85,7 @@ class OwnedFolders:
         self.last_removal = 0
         """The last revision of this term that has removed a schema or the last section of a folder."""
         self.pending: set[bytes] = set()
-        """The folders whose first schema is being committed."""
+        """The folders whose first schema or record is being committed."""
 
     def covering(self, key: bytes) -> Schema | None:
         """Return the schema of the owned folder in which a key or a prefix lies."""
@@ -100,8 +111,8 @@ class OwnedFolders:
     def sites_spared_by_write(
         self, selected: Sequence[tuple[bytes, bool]], document: model.Document
     ) -> set[names.SiteName]:
-        """Return the sites at which a write of these keys or prefixes has no effect. The write ends the early stages
-        of a change, so a pilot counts only if the stored sections override one of the keys there.
+        """Return the sites at which a write of these keys or prefixes has no effect. A write of a staged key ends the
+        early stages, so a pilot counts only if the stored sections override one of the keys there.
         """
         found: set[names.SiteName] = set()
         for folder, own in self.sections.items():
@@ -120,8 +131,22 @@ class OwnedFolders:
                 found.update(site for site, selectors in pilots.items() if overriding.intersection(selectors))
         return found
 
-    def folders_in_early_stages(self) -> list[bytes]:
-        return [folder for folder, one in self.staged.items() if one.is_running and not one.change.is_written]
+    def staged_changes_of(self, selected: Sequence[tuple[bytes, bool]]) -> list[record.Stored]:
+        """Return the last changes of the folders that have any of these keys, with the running or latest one first."""
+        found = (one for folder, one in self.staged.items() if touches(selected, folder))
+        return sorted(found, key=lambda one: (one.is_running, one.change.started), reverse=True)
+
+    def early_stages_ended_by(self, selected: Sequence[tuple[bytes, bool]]) -> list[bytes]:
+        """Return the folders whose change is in an early stage, and writes one of these keys."""
+        early = (one for one in self.staged_changes_of(selected) if one.is_running and not one.change.is_written)
+        return [one.change.prefix.encode() for one in early if one.writes_any(selected)]
+
+    def saved_stages(self, key: bytes) -> staged_changes.SavedStages | None:
+        """Return those of the innermost folder that has any, and in which a key or a prefix lies."""
+        found = (folder for folder, one in self.applied.items() if key.startswith(folder) and one != Defaults())
+        if (folder := max(found, default=None)) is None:
+            return None
+        return staged_changes.SavedStages(prefix=folder.decode(), **msgspec.structs.asdict(self.applied[folder]))
 
     def has_changed(self, prefix: bytes, revision: int) -> bool:
         """Return whether the schema or the sections for any key with this prefix may have changed after a revision."""
@@ -130,7 +155,7 @@ class OwnedFolders:
 
     def note_write(self, item: port.KeyValue) -> None:
         """Take note of a change of a key in one of the `followed` folders."""
-        self.last_writes[next(filter(item.key.startswith, self.followed))] = item.mod_revision
+        self.last_writes |= dict.fromkeys(filter(item.key.startswith, self.followed), item.mod_revision)
 
     def apply(self, event: port.Event) -> None:
         """Follow a change of one of the `RECORDS`."""
@@ -138,8 +163,8 @@ class OwnedFolders:
             self._add(event.item)
         elif (key := event.item.key).startswith(keys.KV_SITE_TABLES):
             self._tables.pop(keys.folder_of_record(key), None)
-        elif key.startswith(keys.KV_STAGED):
-            self.staged.pop(keys.folder_of_record(key), None)
+        elif key.startswith((keys.KV_STAGED, keys.KV_FOLDERS)):
+            (self.staged if key.startswith(keys.KV_STAGED) else self.applied).pop(keys.folder_of_record(key), None)
         else:
             (self.schemas if key.startswith(keys.KV_SCHEMAS) else self.sections).pop(keys.folder_of_record(key), None)
             self.last_removal = event.item.mod_revision
@@ -148,7 +173,7 @@ class OwnedFolders:
     def reset(self, items: Iterable[port.KeyValue], revision: int) -> None:
         """Start again with all `RECORDS`."""
         schemas, own = self.schemas, self.sections
-        self.schemas, self.sections, self._tables, self.staged = {}, {}, {}, {}
+        self.schemas, self.sections, self._tables, self.staged, self.applied = {}, {}, {}, {}, {}
         for item in items:
             self._add(item)
         if schemas.keys() - self.schemas.keys() or own.keys() - self.sections.keys():
@@ -164,15 +189,18 @@ class OwnedFolders:
             self.sections[folder] = sections.from_store(item.value, item.mod_revision)
         elif item.key.startswith(keys.KV_STAGED):
             self.staged[folder] = record.Stored(item)
+        elif item.key.startswith(keys.KV_FOLDERS):
+            self.applied[folder] = msgspec.json.decode(item.value, type=Defaults)
         else:
             self._tables[folder] = _StoredTable(item)
 
     def _summarise(self) -> None:
         self.prefixes = tuple(sorted(self.schemas))
+        self.recorded = tuple(sorted({*self.schemas, *self.applied}))
         self.site_folders = tuple(sorted({*self.sections, *self._tables}))
         self.followed = tuple({*self.site_folders, *self.staged})
         self.size_bytes = sum(len(one.prefix) + len(one.text) for one in self.schemas.values())
-        self.size_bytes += sum(one.size_bytes for one in self.staged.values())
+        self.size_bytes += sum(one.size_bytes for one in self.staged.values()) + sum(map(len, self.applied))
         self.size_bytes += sum(self.section_sizes().values()) + sum(
             len(one.item.value) for one in self._tables.values()
         )
@@ -206,6 +234,11 @@ class OwnedFolders:
 
 def overlap(first: bytes, second: bytes) -> bool:
     return first.startswith(second) or second.startswith(first)
+
+
+def touches(selected: Iterable[tuple[bytes, bool]], folder: bytes) -> bool:
+    """Return whether a folder has any of some keys, each of which comes with whether it stands for a prefix."""
+    return any(key.startswith(folder) or (is_prefix and folder.startswith(key)) for key, is_prefix in selected)
 
 
 async def read_prefixes(store: port.Reader) -> list[bytes]:

@@ -16,7 +16,7 @@ import anyio
 from coordinator.keyspace import attachments, ceilings, history_recorder, owned_folders, server_keys, site_quota
 from coordinator.state import keys as state_keys
 from coordinator.state import records
-from coordinator.store import port
+from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.common import limits
 from tiercast_core import effects
@@ -118,18 +118,21 @@ class Usage:
         self._follow_prefixes()
 
     @contextlib.contextmanager
-    def recording(self, prefix: bytes) -> Iterator[None]:
-        """Keep a folder's history during the commit of its schema, so that the first change has its author too."""
-        self.owned.pending.add(prefix)
+    def recording(self, operations: Iterable[commands.Operation]) -> Iterator[None]:
+        """Keep a folder's history while its first record is committed, so that the first change has its author too."""
+        written = (one.key for one in operations if isinstance(one, commands.Put))
+        kinds = state_keys.KV_SCHEMAS, state_keys.KV_FOLDERS
+        folders = {state_keys.folder_of_record(key) for key in written if key.startswith(kinds)}
+        self.owned.pending |= folders
         self._follow_prefixes()
         try:
             yield
         finally:
-            self.owned.pending.discard(prefix)
+            self.owned.pending -= folders
             self._follow_prefixes()
 
     def _recorded_prefixes(self) -> tuple[bytes, ...]:
-        return published_keys.drop_nested_prefixes((*self._listed, *self.owned.prefixes, *self.owned.pending))
+        return published_keys.drop_nested_prefixes((*self._listed, *self.owned.recorded, *self.owned.pending))
 
     def _follow_prefixes(self) -> None:
         """If the prefixes that have a history differ, writes wait until all keys have been read again."""
@@ -176,7 +179,7 @@ class Usage:
     async def _follow(self, watch: port.Watch) -> None:
         self._history_events = []
         while True:
-            batch, owned = await watch.next(), self.owned.prefixes
+            batch, owned = await watch.next(), self.owned.recorded
             for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
                 if start:
                     self._counting = batch.revision
@@ -192,7 +195,7 @@ class Usage:
                 await self._update_history(batch.revision)
                 self._history_events = []
             self._finish_batch(batch)
-            if self.owned.prefixes is not owned:
+            if self.owned.recorded is not owned:
                 self._follow_prefixes()
 
     async def _update_history(self, revision: int) -> None:
@@ -224,8 +227,8 @@ class Usage:
                 continue
             if key.startswith(self.history.prefixes):
                 self._history_events.append(event)
-                if key.startswith(self.owned.followed):
-                    self.owned.note_write(event.item)
+            if key.startswith(self.owned.followed):
+                self.owned.note_write(event.item)
             self.attachments.update(event.item)
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
             if new == old:

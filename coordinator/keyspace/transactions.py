@@ -269,7 +269,7 @@ class Keyspace:
         ):
             raise errors.BusyError("the put needs the check of `commit`")
 
-    async def _check_schemas(self, arguments: Branches) -> None:
+    async def check_schemas(self, arguments: Branches) -> None:
         """A branch that changes a schema has already been checked, against the new one."""
         operations = arguments.failure if _changes_schema(arguments) else arguments.success + arguments.failure
         puts = [(one.key, one.value, one.lease) for one in operations if isinstance(one, commands.Put)]
@@ -320,6 +320,10 @@ class Keyspace:
             yield functools.partial(self._commit_held, hold)
 
     async def _commit_held(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
+        with self.usage.recording(arguments.success):
+            return await self._commit_fenced(hold, arguments, request)
+
+    async def _commit_fenced(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
         await self.load_schemas()
         async with self._lock:
             condition = commands.compare_absent(keys.TERM) if hold.is_broken else await self.fence.condition()
@@ -354,11 +358,11 @@ class Keyspace:
         puts = {
             item.key: len(item.value)
             for item in (*arguments.success, *arguments.failure)
-            if isinstance(item, commands.Put) and item.key.startswith((keys.KV, *keys.FOLDER_RECORDS))
+            if isinstance(item, commands.Put) and item.key.startswith((keys.KV, keys.KV_FOLDERS, *keys.FOLDER_RECORDS))
         }
         await self.load_schemas()
         if not by_server and (self.schemas.prefixes or self.owned.prefixes or _changes_schema(arguments)):
-            await self._check_schemas(arguments)
+            await self.check_schemas(arguments)
         if not self.usage.is_counted:  # the prefixes of the history have changed during the check
             await self.usage.wait_until_counted()
         original = arguments

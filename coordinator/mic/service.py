@@ -18,6 +18,7 @@ import msgspec
 
 from coordinator.accounts import domain_roster, login_attempts
 from coordinator.auth import accounts
+from coordinator.keys import followers as key_followers
 from coordinator.keys import history as key_history
 from coordinator.keys import lease_upkeep
 from coordinator.mic import dispatch
@@ -130,6 +131,7 @@ CONTROLLERS = (
     controllers.Controller("values by site", site_controller.reconcile, wakes_on_change=True),
     controllers.Controller("stages of settings", staged_controller.follow_programs),
     controllers.Controller("writes during stages", staged_controller.follow_writes, wakes_on_change=True),
+    controllers.Controller("followed folders", key_followers.remember_folders, wakes_on_change=True),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
@@ -442,7 +444,7 @@ class Mic:
                 caller = msgspec.structs.replace(caller, digest=await authentication.digest(call.body))
             permissions.check(caller.person, route, self.ctx.master_domain, admits_teams=True)
             answer = await act(self.ctx, caller)
-            if isinstance(answer, _AFTER_WAIT):  # the token may have ended in the meantime
+            if isinstance(answer, _AFTER_WAIT) or verb is _V.KV_STAGED:  # the token may have ended in the meantime
                 current = await self._reception.authenticate(caller, call.token, certified, is_ordered=True)
                 if current.person != caller.person:
                     raise errors.BusyError("your rights changed during the request", hint="try again")

@@ -78,6 +78,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     """Returns whether this machine has an IP address."""
     is_isolated: bool = False
     """Whether the system is an isolated copy of a backup, whose document must not change."""
+    is_quick: bool = False
+    """Whether a staged change of settings has neither a stage time nor a probation by default, as in development."""
 
 
 COORDINATOR = "MIC"

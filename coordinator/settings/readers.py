@@ -84,6 +84,7 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
     if ack.role:  # only an agent can check the role
         ack = msgspec.structs.replace(ack, role="")
     failures = reports.table.failures
+    followers.note_folder(ctx, ack.prefix)
     key = reports.table.report(caller.name, secret_reports.check(caller.person, ack), now, connection)
     if reports.table.failures > failures:
         controller.notice_failure(ctx, record.CLIENTS)

@@ -73,7 +73,9 @@ KV_SECTIONS = b"/kv-sites/"
 KV_SITE_TABLES = b"/kv-site-values/"
 """The site table of each such folder, which has no history."""
 KV_STAGED = b"/kv-staged/"
-"""The last staged change of each owned folder."""
+"""The last staged change of each folder."""
+KV_FOLDERS = b"/kv-folders/"
+"""The folders that have a history because they were applied or staged, each with its saved stages as JSON."""
 KV_FENCE = b"/kv-fence"
 """An empty key that is written to settle unknown outcomes."""
 KV_AND_HISTORY = b"/kv"
@@ -81,6 +83,8 @@ KV_AND_HISTORY = b"/kv"
 KV_LEASES = b"/private/kv-leases/"
 KV_LEASE_CLOCK = b"/private/kv-lease-clock"
 """The last checkpoint of the lease clock."""
+KV_FOLLOWED = b"/private/kv-followed"
+"""The folders on which clients of the coordinator report, as JSON."""
 KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
@@ -106,7 +110,8 @@ def folder_record(kind: bytes, prefix: bytes) -> bytes:
 
 def folder_of_record(key: bytes) -> bytes:
     """Return the owned folder for the key of one of its records. Any other key is returned unchanged."""
-    return KV + key.split(b"/", 2)[2] if key.startswith((*FOLDER_RECORDS, KV_SITE_TABLES, KV_STAGED)) else key
+    kinds = *FOLDER_RECORDS, KV_SITE_TABLES, KV_STAGED, KV_FOLDERS
+    return KV + key.split(b"/", 2)[2] if key.startswith(kinds) else key
 
 
 def revision_record_key(revision: int) -> bytes:

@@ -9,7 +9,8 @@ from hypothesis import strategies
 
 from tests.simulation import replica_turns
 from tiercast.api import readers
-from tiercast_core.propagation.keys import reader_table, turn_grants, turns
+from tiercast.common import limits
+from tiercast_core.propagation.keys import reader_table, turn_grants
 from tiercast_core.settings import settings_fallback
 
 PAUSES_S = strategies.sampled_from([0.5, 2, 9, 25, 70])
@@ -249,7 +250,7 @@ def test_a_single_replica_does_not_wait_for_the_reports_of_others_after_a_failov
 @pytest.mark.parametrize("stage_s", [30, 120])
 def test_the_others_wait_until_the_canary_of_a_staged_change_has_passed(stage_s):
     service = replica_turns.Service(12)
-    service.canary_s = turns.canary_time_s(stage_s)
+    service.canary_s = max(stage_s, limits.PROBATION_S)
     service.change("exits_late")
     service.wait(200)
     assert (len(service.stopped_for["1"]), service.fewest_serving) == (1, 11)

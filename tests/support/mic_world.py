@@ -249,7 +249,9 @@ class World:
 
     @property
     def means(self) -> context.Dependencies:
-        return context.Dependencies(CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP)
+        return context.Dependencies(
+            CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP, is_quick=True
+        )
 
     async def open(self) -> tuple[service.Mic, Tree]:
         remembered = startup.LocalState(high_water_mark.HighWater(self.disk), self.seed, self.ledger)

@@ -5,10 +5,11 @@ import contextlib
 import anyio
 
 from coordinator.keys import guarded
-from coordinator.keyspace.stages import observations
+from coordinator.keyspace.stages import observations, verdicts
 from coordinator.settings.staged import controller, surveys
 from tests.support import conditions, owned_world, site_world
 from tiercast.api import base, readers, site_values, staged_changes
+from tiercast_core.propagation.keys import reader_table
 
 V = base.Verb
 COUNTRIES = {"central": "de", "b1": "de", "b2": "de", "b3": "fr", "b4": "fr", "b5": "de"}
@@ -22,10 +23,12 @@ class World(site_world.World):
     def __init__(self, monkeypatch):
         super().__init__()
         self.offline, self.seen = set(), {site: [] for site in BRANCHES}
+        self.reads = "/kv/till/"
         self.pauses_at = lambda _site, _values: False
         """Whether a till has not answered yet."""
         monkeypatch.setattr(surveys, "observe", self._observe)
         monkeypatch.setattr(surveys, "find_offline_sites", lambda _ctx, _folder, sites: self.offline & set(sites))
+        monkeypatch.setattr(verdicts, "OFFLINE_S", 0.0)
         monkeypatch.setattr(guarded, "SCHEMA_COST", 0)  # the clock stands still, so the rate limit never recovers
         for name in ("POLL_S", "WRITES_S", "PROBLEM_S"):
             monkeypatch.setattr(controller, name, 0.01)
@@ -37,11 +40,15 @@ class World(site_world.World):
         folder, sites = question.folder, question.sites
         requested_at, programs = ctx.clock.monotonic(), []
         for site in sorted(set(sites).intersection(BRANCHES) - self.offline):
-            self.seen[site].append(values := await self.at(site))
+            if not (reader_table.overlap(folder, self.reads) and (values := await self.at(site, self.reads.encode()))):
+                continue  # a till starts once its folder has keys
+            self.seen[site].append(values)
             state = readers.REJECTED if WRONG in values.values() else readers.CURRENT
             state = readers.WAITING if self.pauses_at(site, values) else state
             place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "running_s": 1000.0}
-            programs.append(readers.Reader(prefix=folder, program="till", pid=1, state=state, reason=REASON, **place))
+            programs.append(
+                readers.Reader(prefix=self.reads, program="till", pid=1, state=state, reason=REASON, **place)
+            )
         offline = {f"{site}-a" for site in self.offline}
         return observations.Observation(
             requested_at, programs, offline, offline_sites=self.offline, is_system_frozen=surveys.is_system_frozen(ctx),

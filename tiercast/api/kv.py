@@ -200,7 +200,7 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     overriding_sites: int | msgspec.UnsetType = msgspec.UNSET
     """Without `folder`, the number of sites that have their own values for the written keys, if any do."""
     staged_folders: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """Without `folder`, the folders that the write has changed during an early stage of a staged change, if any."""
+    """Without `folder`, the folders whose staged change the write has ended in an early stage, if any."""
     is_followed: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether a written key is published, or lies in a folder on which programs report. It is absent if that is not
     known, as shortly after a failover.
@@ -296,7 +296,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     former_outboxes: tuple[str, ...] = ()
     """The outbox prefixes of earlier documents, under which only servers write entries."""
     history_prefixes: tuple[str, ...] = ()
-    """The prefixes of `keys.history`, and the owned folders."""
+    """The prefixes of `keys.history`, and the folders that are owned or have been applied or staged."""
     history_entries: int = 0
     """The entries of all histories. They are not a part of `keys`, but count against `quota_keys` too."""
     history_bytes: int = 0
@@ -353,7 +353,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     revision: int
     recorded: bool
-    """Whether `keys.history` or an owned folder covers the key, or a part of the prefix."""
+    """Whether the key, or a part of the prefix, has a history."""
     entries: tuple[HistoryEntry, ...] = ()
     mod_revision: int = 0
     """For a single key, its current revision, or 0 if the key does not exist."""

@@ -75,6 +75,8 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """If the stage has passed, what it has shown."""
     added: tuple[str, ...] = ()
     """Those of `sites` that the selector has not chosen. They try values that no chosen site gets."""
+    is_required: bool = False
+    """Whether the stage waits for its own sites, instead of replacing them, if they all go offline."""
     delivered: float = 0.0
     """When the sites were given the change, in seconds since 1970."""
 
@@ -101,7 +103,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     ended: float = 0.0
     state: _State = RUNNING
     """`stuck` means that the change should have gone back, but that its values are still in the folder. `rejected`
-    means that the values stay, because the programs that reject them had not confirmed the previous ones.
+    means that the values stay, because the programs that reject them had not confirmed the previous ones, or
+    because `auto_revert` is false.
     """
     stages: tuple[Stage, ...] = ()
     stage: int = 1
@@ -112,6 +115,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     probation_s: float = limits.PROBATION_S
     """For how long a program must run after a restart, if that is longer than `stage_s`."""
     auto_revert: bool = True
+    expected_s: float = 0.0
+    """The least time that all stages take together."""
     revision: int = 0
     """The store revision at which the last stage has written the folder, or 0."""
     left_for_last: dict[str, tuple[str, ...]] = {}
@@ -170,6 +175,8 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     """For `staged`, the number of keys that the change deletes."""
     saved: SavedStages | None = None
     """In the response to a read, the saved stages that apply to the prefix."""
+    index: str = ""
+    """In the response to a read, what the next read can wait on."""
     has_gone_back: bool = False
     """In the response to a read, whether `change` went back, and is still the last change of the requested keys."""
 
@@ -181,6 +188,9 @@ class ReadChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     values: bool = False
     key: bool = False
     """Whether `prefix` is a single key."""
+    index: str = ""
+    """With `wait_s`, the response is sent as soon as its `index` differs from this one."""
+    wait_s: float = 0.0
 
 
 class Abort(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -36,6 +36,8 @@ class Condition(enum.Enum):
 
 IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS
 """Such a site can still show that a fix works."""
+ABSENT: Final = Condition.FROZEN, Condition.INVALID, Condition.OFFLINE
+_FAILING: Final = observations.REPORTING | {readers.FAILED}
 
 
 class Baseline(NamedTuple):
@@ -49,6 +51,11 @@ class Baseline(NamedTuple):
     conditions: dict[str, Condition]
     is_settled: bool
     """Whether no program is about to confirm the previous values."""
+    settling: set[str]
+    """The sites whose programs are still taking the previous values, or recovering from a change that went back."""
+    has_working_program: bool
+    """Whether any program that reads the changed values works with the previous ones, or is about to."""
+    has_failing_program: bool
 
     def sites(self, *conditions: Condition) -> set[str]:
         return {site for site, one in self.conditions.items() if one in conditions}
@@ -97,6 +104,7 @@ def take(
         Condition.REJECTING: {one.site for one in unwell},
         Condition.RESTLESS: differences.keys() - steady,
     }
+    waiting = [one for one in unwell if one.state == readers.WAITING]
     is_complete = not (seen.incomplete or seen.lacks_clients)
     return Baseline(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
@@ -105,7 +113,10 @@ def take(
         crashing | {fault: one.site for one, fault in faults},
         {program(one): one.site for one in trusted if one.role},
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
-        is_complete and all(one.state != readers.WAITING or one.postponed for one in unwell),
+        is_complete and all(one.postponed for one in waiting),
+        {one.site for one in (*waiting, *recovering) if not one.postponed} - set(seen.offline_sites),
+        bool(waiting or witnesses.keys() - unconfirmed.keys()),
+        any(one.state in _FAILING for one in concerned),
     )
 
 

@@ -27,7 +27,7 @@ class Present(NamedTuple):
     written: Collection[bytes]
     """The names of the keys that have been written or deleted since."""
     schema: bytes | None
-    """None if the schema has been written or removed since."""
+    """It is empty if the folder has none, and None if it has been written since."""
     sections: Sequence[bytes]
     """The later versions of the sections, which end with the current one."""
 

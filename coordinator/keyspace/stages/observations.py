@@ -57,6 +57,8 @@ class Observation(NamedTuple):
     """The sites that keep their old values."""
     roles: Mapping[tuple[str, str], Role] = types.MappingProxyType({})
     """The enabled roles of the servers, by the names of the server and the role."""
+    collecting_s: float = 0.0
+    """For how long a server may still list further programs, because it or the coordinator has just started."""
 
     def role_of(self, one: readers.Reader) -> Role:
         return self.roles.get((one.server, one.role)) or Role(one.role)

@@ -1,10 +1,11 @@
-"""Defines what the store keeps about the last staged change of an owned folder.
+"""Defines what the store keeps about the last staged change of a folder.
 
 Invariant: a record is written only while its folder is held, and only after a check for other writes. Every key that is
 newer than the record has therefore been written by somebody else.
 """
 
 import functools
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -26,7 +27,12 @@ class FolderPatch(msgspec.Struct, frozen=True):
     """By relative name. None stands for no key."""
     schema: bytes | None = None
     sections: bytes | None = None
-    """The stored form, which is empty for no sections. None means unchanged, as for `schema`."""
+    """The stored form, as for `schema`. It is empty if there is none, and None means unchanged."""
+
+    @property
+    def names(self) -> tuple[bytes, ...]:
+        """The names of the keys. An empty name stands for the schema and the sections."""
+        return *self.values, *[b""] * ((self.schema, self.sections) != (None, None))
 
     def operations(self, folder: bytes) -> tuple[commands.Operation, ...]:
         return tuple(
@@ -69,13 +75,23 @@ class Record(msgspec.Struct, frozen=True):
     """The revision at which each stage has begun. The transaction that begins a stage stores it as 0."""
     withdrawals: tuple[_Withdrawal, ...] = ()
     """Those of this change and of the previous ones. They outlast the change, because a server may be offline."""
+    has_schema: bool = True
+    """Like `has_sections`."""
+    undone: tuple[bytes, ...] = ()
+    """If the change went back, and no other change has been submitted since, its `FolderPatch.names`."""
+    undone_at: int = 0
+    """The revision at which it went back. That transaction stores it as 0."""
 
     def with_change(self, **fields: object) -> "Record":
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 
     def ended(self, wall: float, **fields: object) -> "Record":
         change = self.with_change(ended=wall, **fields).change
-        return Record(change, self.generation, self.key_count, self.has_sections, withdrawals=self.withdrawals)
+        has_gone_back = change.state in {staged_changes.WENT_BACK, staged_changes.ABORTED}
+        return Record(
+            change, self.generation, self.key_count, self.has_sections, withdrawals=self.withdrawals,
+            undone=self.new.names if has_gone_back else (),
+        )  # fmt: skip
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Record)
@@ -95,6 +111,7 @@ class Stored:
             record,
             deliveries=tuple(one or self.revision for one in record.deliveries),
             withdrawals=tuple(replace(one, end=one.end or self.revision) for one in record.withdrawals),
+            undone_at=record.undone_at or self.revision if record.undone else 0,
         )
         is_commit = record.change.state == staged_changes.RUNNING and record.change.is_written
         return record.with_change(revision=self.revision) if is_commit else record
@@ -114,6 +131,22 @@ class Stored:
     def new_sections(self) -> sections.Sections | None:
         text = self.record.new.sections
         return None if text is None else sections.Sections(text)
+
+    @functools.cached_property
+    def staged_names(self) -> set[bytes]:
+        """The names of the keys that a running change writes, in the base or in any section."""
+        changed = _list_values(self.record.old.sections) ^ _list_values(self.record.new.sections)
+        return {*self.record.new.values, *(name.encode() for _, name, _ in changed)}
+
+    def writes_any(self, selected: Iterable[tuple[bytes, bool]]) -> bool:
+        """Return whether the change writes one of some keys, each of which comes with whether it is a prefix."""
+        own = {self.change.prefix.encode() + name for name in self.staged_names}
+        return any(any(one.startswith(key) for one in own) if is_prefix else key in own for key, is_prefix in selected)
+
+
+def _list_values(text: bytes | None) -> set[tuple[str, str, str | None]]:
+    found = sections.Sections(text or b"").by_selector.values()
+    return {(one.selector, *item) for one in found for item in (dict.fromkeys(one.removed) | one.values).items()}
 
 
 def outcomes(last: staged_changes.Change) -> tuple[staged_changes.Outcome, ...]:

@@ -3,10 +3,11 @@
 Suppose that the pilot `ber` has passed the first stage, and that the second stage has `par` and `rom`:
 
 - While the till at `ber` is suspect, the stage waits. If the till fails again, the change goes back.
-- If `rom` is offline, the stage waits for `SETTLE_S`, and then begins with `par`. The last stage gets `rom`.
-- If neither `par` nor `rom` is ready, the stage times out after `verdicts.GRACE_S`.
+- If `rom` is offline, the stage waits for `verdicts.OFFLINE_S`, and then goes on without it. The last stage gets `rom`.
+- If `rom` is not healthy, the same happens after `SETTLE_S`.
+- If neither `par` nor `rom` is healthy, the stage times out after `verdicts.GRACE_S`.
 
-The first stage needs all its sites, because each of them may be the only one that tries a value.
+The first stage needs all its sites or their replacements, because each may be the only one that tries a value.
 """
 
 from typing import Final
@@ -42,6 +43,9 @@ class StageStart:
         ready = (change.stage > 1 and baseline.sites(_READY)) or baseline.sites(_READY, *baselines.IMPAIRED)
         unready, waited_s = set() if change.is_in_last_stage else self._differences.keys() - ready, now - self._began_at
         is_blocked = bool(unready) and (change.stage == 1 or not ready)
+        offline = unready.intersection(seen.offline_sites) if waited_s >= verdicts.OFFLINE_S else ()
+        if offline and not seen.collecting_s and (replacement := verdicts.ask_to_replace(change, offline)):
+            return replacement
         if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):
             sites = wording.listing(f"{site} ({baseline.conditions[site].value})" for site in sorted(unready))
             text = f"healthy programs at {sites}" if unready else "the programs' reports"

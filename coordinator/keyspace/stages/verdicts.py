@@ -16,18 +16,19 @@ import collections
 import enum
 import itertools
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from coordinator.keyspace.stages import baselines, observations, record
-from tiercast.api import readers
+from tiercast.api import readers, staged_changes
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
 SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
+OFFLINE_S: Final = 10.0  # for a pilot to reconnect, before it is replaced
 NOT_READY: Final = "not ready when their stage began"
 
 
@@ -38,6 +39,8 @@ class Kind(enum.Enum):
     TIME_OUT = enum.auto()
     STAY = enum.auto()
     """The last stage is over, and only programs without a veto reject the change or have failed twice."""
+    REPLACE = enum.auto()
+    """An early stage waits only for offline sites, which others can replace."""
 
 
 class Verdict(NamedTuple):
@@ -46,6 +49,8 @@ class Verdict(NamedTuple):
     """It names only sites, servers, accounts and programs."""
     reason: str = ""
     notes: tuple[str, ...] = ()
+    sites: tuple[str, ...] = ()
+    """The sites to replace."""
 
 
 class Status(enum.Enum):
@@ -101,6 +106,8 @@ class StageEvaluator:
         """When the list of clients was first complete. Processes that report later do not delay the stage."""
         self._suspects: set[record.Witness] | None = None
         """In the last stage, the suspects at the moment when all other witnesses had first passed."""
+        self._offline_since = math.inf
+        """Since when an early stage has waited only for offline witnesses."""
         self.due_at = now + self._stage_s
         """When the programs that ran with the change at the last observation will have run for long enough."""
 
@@ -130,7 +137,12 @@ class StageEvaluator:
         }
         self._extend_deadline(statuses, programs, seen, now)
         is_late = now >= self._deadline + sum(self._extensions_s.values())
-        if awaited := self._find_awaited(statuses, is_late=is_late):
+        awaited = self._find_awaited(statuses, is_late=is_late)
+        is_stalled = set(awaited.values()) == {Status.OFFLINE}
+        self._offline_since = min(self._offline_since, now) if is_stalled else math.inf
+        if now - self._offline_since >= OFFLINE_S and (replacement := ask_to_replace(self._change, _sites(awaited))):
+            return replacement
+        if awaited:
             worst = min(awaited.values(), key=_RANKS.__getitem__)
             own = [one for one, status in awaited.items() if status is worst]
             text = worst.value.format(_list(own, programs))
@@ -249,7 +261,7 @@ class StageEvaluator:
         unseen_s, is_own = one.age_s if one.is_unobserved and not one.role else 0.0, one.site in self._own_sites
         key = seen.identify_program(one) if one.role else _identify(one)
         accepted_s = seen.requested_at - unseen_s - self._accepted_at.setdefault(key, now - unseen_s)
-        after_restart_s = max(self._stage_s, limits.PROBATION_S)
+        after_restart_s = max(self._stage_s, self._change.probation_s)
         up_s = _find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
             self.due_at = max(self.due_at, now + after_restart_s - up_s)
@@ -314,7 +326,8 @@ class StageEvaluator:
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}") if is_late else Verdict(Kind.WAIT, text)
         if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
             return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
-        if seen.requested_at < self._began_at + self._stage_s:
+        has_programs = self._own_sites & {*_sites(statuses), *(one.site for one in seen.programs)}
+        if has_programs and seen.requested_at < self._began_at + self._stage_s:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
         summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
         unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
@@ -371,6 +384,18 @@ class StageEvaluator:
                 f"{NOT_READY}, and so in the last stage: {{}}": list(self._change.left_for_last.get(NOT_READY, ())),
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
+
+
+def ask_to_replace(change: staged_changes.Change, offline: Collection[str]) -> Verdict | None:
+    """Return the verdict that replaces offline sites of the current stage, unless it cannot do without them."""
+    stage = change.stages[change.stage - 1]
+    if stage.is_required and set(stage.sites).difference(stage.added).issubset(offline):
+        return None
+    return Verdict(Kind.REPLACE, "", sites=tuple(sorted(offline)))
+
+
+def _sites(witnesses: Iterable[record.Witness]) -> set[str]:
+    return {one.site for one in witnesses}
 
 
 def _identify(one: readers.Reader) -> object:

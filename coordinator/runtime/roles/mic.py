@@ -12,6 +12,7 @@ start-up.
 import contextlib
 import errno
 import functools
+import os
 import pathlib
 from collections.abc import Awaitable, Callable
 
@@ -537,6 +538,7 @@ class MicRole:
             previous_leader_until=self._leader_seen.until,
             can_listen_on=machine_addresses.can_listen_on,
             is_isolated=server_state.is_isolated(local_state.root),
+            is_quick=settings.is_development_server() or settings.variable(os.environ, settings.QUICK_READINESS) == "1",
         )
         served = await startup.open_mic(deps, store, _load_local_state(local_state, context))
         assert self._artifacts is not None

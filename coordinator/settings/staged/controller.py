@@ -13,7 +13,7 @@ from typing import Final
 import anyio
 
 from coordinator.keys import site_changes
-from coordinator.keyspace.stages import observations, record, starts, verdicts
+from coordinator.keyspace.stages import observations, record, selection, starts, verdicts
 from coordinator.request import context
 from coordinator.settings import server_readers
 from coordinator.settings.staged import steps, surveys
@@ -21,7 +21,6 @@ from tiercast import errors
 from tiercast.api import staged_changes
 from tiercast_core.document import upward_keys
 from tiercast_core.host import logs
-from tiercast_core.propagation.keys import turns
 
 POLL_S: Final = 0.5  # between two rounds of requests to the servers of a stage
 SERVERS_PER_S: Final = 200  # a larger stage is asked less often
@@ -82,13 +81,13 @@ async def follow_writes(ctx: context.RequestContext) -> float | None:
     owned, checked = space.owned, ctx.component(_Progress).checked
     for folder in checked.keys() - owned.staged.keys():
         del checked[folder]
-    for folder, stored in list(owned.staged.items()):
+    for folder, stored in [one for one in owned.staged.items() if _is_open(one[1])]:
         state = (
             stored, owned.last_writes.get(folder), owned.schemas.get(folder), owned.sections_of(folder),
             owned.table_of(folder), stored.is_running and site_changes.audience(ctx, folder),
             ctx.state.version.generation,
         )  # fmt: skip
-        if state != checked.get(folder) and (_is_open(stored) or folder not in owned.schemas):
+        if state != checked.get(folder):
             await _check_writes(ctx, folder)
             checked[folder] = state
     waiting = [one for one in owned.staged.values() if _is_open(one)]
@@ -112,8 +111,6 @@ async def _check_writes(ctx: context.RequestContext, folder: bytes) -> None:
         if held.stored.is_running:
             if ending := held.find_ending():
                 await held.go_back(ending)
-        elif folder not in space.owned.schemas:
-            await held.forget()
         elif held.stored.change.has_problem and steps.find_disturbance(ctx, held.stored, held.content.base):
             await held.close_problem()
 
@@ -209,7 +206,7 @@ async def _observe(
 ) -> observations.Observation | None:
     """Return None if the record changes in the meantime."""
     change = run.stored.change
-    canary_s = turns.canary_time_s(change.stage_s)
+    canary_s = max(change.stage_s, change.probation_s)
     with run.waiting():
         return await surveys.observe(
             ctx, surveys.Question(change.prefix, run.stored.revision, sites, hold_s, includes_clients, canary_s)
@@ -228,18 +225,29 @@ async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Ve
             run.stored.waits_for = verdict.text
             ctx.views_changed()
         return
-    async with steps.hold(ctx, run.stored.change.prefix.encode()) as held:
+    async with steps.hold(ctx, (change := run.stored.change).prefix.encode()) as held:
         if held.stored is None or held.stored.revision != run.stored.revision:
             return
         if ending := held.find_ending():  # the programs may have judged another write
             await held.go_back(ending)
         elif verdict.kind is verdicts.Kind.PASS:
             await held.complete_stage(verdict.text, verdict.notes)
-        elif verdict.kind is verdicts.Kind.STAY:
+        elif verdict.kind is verdicts.Kind.REPLACE:
+            await held.replace_pilots(await _replace_pilots(ctx, held.running.record, verdict.sites))
+        elif verdict.kind is verdicts.Kind.STAY or (change.is_written and not change.auto_revert):
             await held.leave_rejected(verdict.text, verdict.reason, verdict.notes)
         else:
             has_timed_out = verdict.kind is verdicts.Kind.TIME_OUT
             await held.go_back(steps.Ending(staged_changes.WENT_BACK, verdict.text, verdict.reason, has_timed_out))
+
+
+async def _replace_pilots(
+    ctx: context.RequestContext, own: record.Record, lost: Collection[str]
+) -> staged_changes.Change:
+    outcome = (await steps.evaluate(ctx, own.change.prefix.encode(), own.new)).outcome
+    differences = await surveys.find_differences(outcome)
+    offline = surveys.find_offline_sites(ctx, own.change.prefix, differences.keys() - {record.CLIENTS})
+    return selection.replace_pilots(own.change, lost, differences, offline)
 
 
 async def _prepare(ctx: context.RequestContext, run: _Run) -> None:

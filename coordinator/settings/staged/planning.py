@@ -1,94 +1,234 @@
-"""Asks the programs which sites can try a change of settings, and plans the stages of that change."""
+"""Asks the programs whether they read a change of keys and can try it, and plans the stages of that change."""
 
 import collections
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import anyio.to_thread
 import msgspec
 
+from coordinator.keys import followers, site_changes
+from coordinator.keyspace import owned_folders
 from coordinator.keyspace.sites import evaluation
-from coordinator.keyspace.stages import baselines, record, selection
+from coordinator.keyspace.stages import baselines, observations, record, selection
 from coordinator.request import context
-from coordinator.settings.staged import steps, surveys
+from coordinator.settings.staged import folders, steps, surveys
 from coordinator.state import keys
 from tiercast import errors
 from tiercast.api import staged_changes
-from tiercast.common import wording
-from tiercast_core.document import rollout_settings, topology
+from tiercast.common import limits, wording
+from tiercast_core.document import rollout_settings, topology, upward_keys
 
 SURVEY_S: Final = 15.0  # for programs that are just taking the previous change, and for a restarted agent
-_READY, _REJECTING = baselines.Condition.READY, baselines.Condition.REJECTING
+_Found: Final = staged_changes.Found
+_Condition: Final = baselines.Condition
+_Stages = Sequence[staged_changes.Stage]
 
 
-async def add_stages(
-    ctx: context.RequestContext,
-    change: staged_changes.Change,
-    request: staged_changes.NewChange,
-    outcome: evaluation.Outcome,
-) -> staged_changes.Change:
-    """Raises `UsageError` if a selector matches no site, and `RefusedError` if too few sites can try the change."""
-    differences = dict(await surveys.find_differences(outcome))
-    del differences[record.CLIENTS]
-    selectors = request.stages or ()
-    has_early_stage = any(one != rollout_settings.REST for one in selectors)
-    document, matches = ctx.state.document, {str(site): {f"site:{site}"} for site in outcome.audience.sites}
-    for server, site in topology.site_by_server(document).items() if has_early_stage else ():
-        labels = rollout_settings.server_labels(document, server, site)
-        matches.get(site, set()).update(rollout_settings.matching_stages(server, site, labels))
-    selection.choose(selectors, matches, {}, ())  # reports a typo before any server is asked
-    conditions = await _find_conditions(ctx, outcome, differences) if has_early_stage and differences else {}
-    ready = {site for site, one in conditions.items() if one is _READY}
-    impaired = {site for site, one in conditions.items() if one in baselines.IMPAIRED}
-    if conditions and not (ready or impaired):
-        raise errors.RefusedError(
-            f"no site whose values change can try the change first ({_describe(conditions)})",
-            hint="nothing was written; wait for these sites, or use --auto-revert instead of --stages",
+class Options(NamedTuple):
+    """How a change is staged."""
+
+    stages: tuple[str, ...]
+    stage_s: float
+    probation_s: float
+    auto_revert: bool
+    has_own_stages: bool
+    """Whether the request has given the stages."""
+    requires_pilot: bool
+
+
+def combine_options(
+    request: staged_changes.NewChange, saved: staged_changes.SavedStages | None, *, is_quick: bool
+) -> Options:
+    stages, stage_s = (saved.stages, saved.stage_s) if saved else (None, None)
+    if has_own_stages := request.stages is not msgspec.UNSET:
+        stages = request.stages or ()
+    if request.stage_s is not msgspec.UNSET:
+        stage_s = request.stage_s
+    is_instant = is_quick and stage_s is None
+    return Options(
+        staged_changes.STAGES if stages is None else stages,
+        0.0 if is_instant else staged_changes.STAGE_S if stage_s is None else stage_s,
+        0.0 if is_instant else limits.PROBATION_S,
+        request.auto_revert,
+        has_own_stages,
+        request.require_pilot and has_own_stages,
+    )
+
+
+class Planner:
+    """Decides about one change. It raises `UsageError` if a stage of the request matches no site, and `RefusedError` if
+    the change needs stages that it cannot have.
+    """
+
+    def __init__(
+        self, ctx: context.RequestContext, folder: bytes, selected: folders.Selected, options: Options
+    ) -> None:
+        self._ctx, self._folder, self._selected, self._options = ctx, folder, selected, options
+        self._selectors = [one for one in options.stages if one != rollout_settings.REST]
+        self._matches: dict[str, set[str]] = collections.defaultdict(set)
+        """The named selectors of each site."""
+        self._warnings: list[str] = []
+
+    def check_selectors(self) -> None:
+        if not (self._options.has_own_stages and self._selectors):
+            return
+        if not site_changes.audience(self._ctx, self._folder).is_published:
+            shown = upward_keys.format_key(self._folder)
+            raise errors.RefusedError(
+                f"{shown} is not published, so no site can get a change before the others",
+                hint=f"nothing was written; leave out --stages, or run `tiercast kv configure {shown} --publish`",
+            )
+        selection.choose(self._selectors, self._match_sites(), {}, ())  # reports a typo before any server is asked
+
+    def _match_sites(self) -> Mapping[str, set[str]]:
+        if not self._matches:
+            document, sites = self._ctx.state.document, site_changes.audience(self._ctx, self._folder).sites
+            self._matches.update({site: {f"site:{site}"} for site in sites})
+            is_named = any(not one[0].isdigit() for one in self._selectors)
+            for server, site in topology.site_by_server(document).items() if is_named else ():
+                labels = rollout_settings.server_labels(document, server, site)
+                self._matches.get(site, set()).update(rollout_settings.matching_stages(server, site, labels))
+        return self._matches
+
+    async def decide_without_values(self) -> staged_changes.Found | None:
+        """Return the decision if no program reads any of the keys. For unpublished keys, this needs no I/O."""
+        ctx, selected = self._ctx, self._selected
+        if followers.has_reports(ctx, selected):
+            return None
+        if await followers.may_lack_reports(ctx, selected):
+            return _Found(outcome=staged_changes.COLLECTING, expected_s=followers.collecting_s(ctx))
+        if not site_changes.is_published(ctx, selected):
+            return _Found(outcome=staged_changes.UNREAD)
+        sites = site_changes.audience(ctx, self._folder).sites
+        seen = await surveys.observe(ctx, surveys.Question(self._folder.decode(), 0, sites))
+        is_read = any(owned_folders.touches(selected, one.prefix.encode()) for one in seen.programs)
+        if is_read or (seen.offline_sites and self._options.requires_pilot):
+            return None
+        if seen.collecting_s:
+            return _Found(outcome=staged_changes.COLLECTING, expected_s=seen.collecting_s)
+        return _describe_untried(dict.fromkeys(seen.offline_sites, _Condition.OFFLINE))
+
+    async def decide(self, outcome: evaluation.Outcome) -> staged_changes.Found:
+        """Return the decision, with a `change` if that is to be staged."""
+        ctx, folder = self._ctx, self._folder.decode()
+        differences = {site: own for site, own in (await surveys.find_differences(outcome)).items() if own}
+        if not differences:
+            return _Found(outcome=staged_changes.UNREAD)
+        revision, sites = (await ctx.store.scan(keys.LEASE, limit=1)).revision, differences.keys() - {record.CLIENTS}
+        seen = await surveys.observe(ctx, surveys.Question(folder, revision, sites, SURVEY_S, includes_clients=True))
+        seen = seen._replace(invalid_sites=outcome.table.invalid_sites)
+        earlier = steps.keyspace(ctx).owned.staged_changes_of([(self._folder, True)])
+        outcomes = (one for stored in earlier if not stored.is_running for one in record.outcomes(stored.change))
+        failed_changes = baselines.find_failed_changes(outcomes, ctx.clock.wall())
+        thawed = seen._replace(frozen=()) if seen.is_system_frozen else seen
+        baseline = baselines.take(thawed, folder, differences, failed_changes)
+        conditions = {site: baseline.conditions[site] for site in sites}
+        if seen.collecting_s and (self._options.requires_pilot or _Condition.READY not in conditions.values()):
+            return _Found(outcome=staged_changes.COLLECTING, expected_s=seen.collecting_s)
+        if not baseline.has_working_program:
+            if await followers.may_lack_reports(ctx, self._selected):
+                return _Found(outcome=staged_changes.COLLECTING, expected_s=followers.collecting_s(ctx))
+            if baseline.has_failing_program:
+                return _Found(outcome=staged_changes.FAILING)
+            absent = {site: one for site, one in conditions.items() if one in baselines.ABSENT}
+            self._find_absent_pilots([staged_changes.Stage(selector="", sites=tuple(absent))], conditions)
+            return _describe_untried(absent)
+        if seen.is_system_frozen:
+            hint = "nothing was written; wait until the freeze ends, or write a fix at once with --urgent"
+            raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
+        change = await self._plan_stages({site: differences[site] for site in sites}, baseline, conditions)
+        expected_s = _estimate_s(change, seen, baseline.witnesses)
+        return _Found(outcome=staged_changes.STAGED, change=msgspec.structs.replace(change, expected_s=expected_s))
+
+    async def _plan_stages(
+        self,
+        differences: selection.Differences,
+        baseline: baselines.Baseline,
+        conditions: Mapping[str, baselines.Condition],
+    ) -> staged_changes.Change:
+        options, matches = self._options, self._match_sites()
+        selectors = self._find_usable_selectors() if differences else []
+        ready, impaired = baseline.sites(_Condition.READY), baseline.sites(*baselines.IMPAIRED)
+        if not (qualified := differences.keys() & ready or differences.keys() & impaired):
+            qualified = impaired = differences.keys() & baseline.settling
+        stages = await anyio.to_thread.run_sync(selection.choose, selectors, matches, differences, ready, impaired)
+        first = stages[0]
+        for selector, text in self._find_absent_pilots(stages, conditions).items():
+            replacement = f"{wording.listing(first.added)} will try it instead"
+            self._warnings.append(f"{text}; {replacement if first.selector == selector else 'the stage is skipped'}")
+        is_named = not first.selector[0].isdigit()
+        if first.added and is_named and not any(first.selector in matches[one] for one in differences):
+            added = wording.listing(first.added)
+            self._warnings.append(f"the change affects no site of the stage {first.selector}; {added} will try it")
+        left = _group({one: conditions[one] for one in stages[-1].sites if selectors and one not in qualified})
+        if untried := await anyio.to_thread.run_sync(selection.find_untried, stages, differences):
+            left[selection.UNTRIED] = untried
+        if options.requires_pilot:
+            stages = tuple(msgspec.structs.replace(one, is_required=_has_named_pilot(one)) for one in stages)
+        return staged_changes.Change(
+            prefix=self._folder.decode(),
+            stages=stages,
+            stage_s=options.stage_s,
+            probation_s=options.probation_s,
+            auto_revert=options.auto_revert,
+            left_for_last=left,
+            warnings=tuple(self._warnings),
         )
-    stages = await anyio.to_thread.run_sync(selection.choose, selectors, matches, differences, ready, impaired)
-    warnings = []
-    for selector, sites in selection.find_absent_pilots(selectors, matches, stages).items():
-        causes = _describe({one: conditions[one] for one in sites})
-        text = f"no site of the stage {selector} can try the change ({causes})"
-        if request.require_pilot:
-            raise errors.RefusedError(text, hint="nothing was written; wait for these sites, or name other pilots")
-        replacement = f"{wording.listing(stages[0].added)} will try it instead"
-        warnings.append(f"{text}; {replacement if stages[0].selector == selector else 'the stage is skipped'}")
-    first = stages[0]
-    if (
-        first.added
-        and not first.selector[0].isdigit()
-        and not any(first.selector in matches[one] for one in differences)
-    ):
-        added = wording.listing(first.added)
-        warnings.append(f"the change affects no site of the stage {first.selector}; {added} will try it")
-    left = _group({one: conditions[one] for one in stages[-1].sites if conditions and one not in (ready or impaired)})
-    if untried := await anyio.to_thread.run_sync(selection.find_untried, stages, differences):
-        left["with values that no earlier stage tries"] = untried
-    return msgspec.structs.replace(change, stages=stages, left_for_last=left, warnings=tuple(warnings))
+
+    def _find_usable_selectors(self) -> list[str]:
+        """A saved stage may name a site that has been closed since."""
+        inner = (one for one in steps.keyspace(self._ctx).owned.sections if one != self._folder)
+        if other := next((one for one in inner if owned_folders.touches(self._selected, one)), None):
+            shown = upward_keys.format_key(other)
+            self._warnings.append(f"all sites get the change together, because only a part of it lies in {shown}")
+            return []
+        known = set[str]().union(*self._match_sites().values())
+        gone = [one for one in self._selectors if not one[0].isdigit() and one not in known]
+        self._warnings += (f"the saved stage {one} matches no site that gets the folder" for one in gone)
+        return [one for one in self._selectors if one not in gone] or ["1"] * bool(gone)
+
+    def _find_absent_pilots(self, stages: _Stages, conditions: Mapping[str, baselines.Condition]) -> dict[str, str]:
+        """Describe the named stages whose own sites cannot try the change. Raises `RefusedError` if one is required."""
+        found = {}
+        for selector, sites in selection.find_absent_pilots(self._selectors, self._match_sites(), stages).items():
+            causes = _describe({one: conditions[one] for one in sites})
+            found[selector] = f"no site of the stage {selector} can try the change ({causes})"
+            if self._options.requires_pilot:
+                hint = "nothing was written; wait for these sites, or let others try it with --no-require-pilot"
+                raise errors.RefusedError(found[selector], hint=hint)
+        return found
 
 
-async def _find_conditions(
-    ctx: context.RequestContext, outcome: evaluation.Outcome, differences: selection.Differences
-) -> dict[str, baselines.Condition]:
-    """The sites of a running change count as healthy, because they return to the folder's values first."""
-    folder = outcome.after.base.folder
-    stored = steps.keyspace(ctx).owned.staged.get(folder)
-    pilots = {one.site for one in stored.record.witnesses} if stored and not stored.change.is_written else set()
-    revision = (await ctx.store.scan(keys.LEASE, limit=1)).revision
-    question = surveys.Question(folder.decode(), revision, differences.keys() - pilots, SURVEY_S)
-    seen = (await surveys.observe(ctx, question))._replace(invalid_sites=outcome.table.invalid_sites)
-    seen = seen._replace(offline_sites={*seen.offline_sites, *surveys.find_offline_sites(ctx, question.folder, pilots)})
-    failed_changes = baselines.find_failed_changes(record.outcomes(stored.change) if stored else (), ctx.clock.wall())
-    conditions = baselines.take(seen, question.folder, differences, failed_changes).conditions
-    unreported = baselines.Condition.UNREPORTED
-    return {site: _READY if site in pilots and one is unreported else one for site, one in conditions.items()}
+def _has_named_pilot(stage: staged_changes.Stage) -> bool:
+    return ":" in stage.selector and len(stage.sites) > len(stage.added)
+
+
+def _describe_untried(absent: Mapping[str, baselines.Condition]) -> staged_changes.Found:
+    if not absent:
+        return _Found(outcome=staged_changes.UNREAD)
+    return _Found(outcome=staged_changes.UNTRIED, warnings=(f"no program has tried the change ({_describe(absent)})",))
+
+
+def _estimate_s(
+    change: staged_changes.Change, seen: observations.Observation, witnesses: Collection[record.Witness]
+) -> float:
+    """Return the least time that the stages take. The replicas that follow the first one take as long again."""
+    digests, times_s = {one.digest for one in witnesses}, dict[str, float]()
+    processes = collections.Counter[bytes]()
+    for one in (one for one in seen.programs if seen.identify_program(one) in digests):
+        processes[program := seen.identify_program(one)] += 1
+        run_s = max(change.stage_s, change.probation_s) if one.restarts or one.role else change.stage_s
+        times_s[one.site] = max(min(processes[program], 2) * run_s, times_s.get(one.site, 0.0))
+    *early, last = (one.sites for one in change.stages)
+    stages = *early, (*last, record.CLIENTS)
+    return sum(max((times_s.get(site, 0.0) for site in sites), default=0.0) for sites in stages)
 
 
 def _group(conditions: Mapping[str, baselines.Condition]) -> dict[str, tuple[str, ...]]:
     groups = collections.defaultdict(list)
     for site, one in sorted(conditions.items()):
-        groups[(baselines.Condition.UNHEALTHY if one is _REJECTING else one).value].append(site)
+        groups[(_Condition.UNHEALTHY if one is _Condition.REJECTING else one).value].append(site)
     return {cause: tuple(sites) for cause, sites in groups.items()}
 
 

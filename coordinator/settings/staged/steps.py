@@ -16,15 +16,16 @@ import anyio.to_thread
 import msgspec
 
 from coordinator.keys import guarded, site_changes
-from coordinator.keyspace import history_recorder, owned_folders, schema_problems, transactions
+from coordinator.keyspace import history_recorder, key_access, owned_folders, schema_problems, transactions
 from coordinator.keyspace.sites import effects, evaluation, resolution, sections, validation
 from coordinator.keyspace.stages import inverse, record, withdrawals
 from coordinator.request import change_events, context
+from coordinator.settings.staged import folders
 from coordinator.state import keys, records
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import staged_changes
-from tiercast.common import wording
+from tiercast.common import key_names, wording
 from tiercast_core import names
 from tiercast_core.document import upward_keys
 from tiercast_core.propagation.keys import site_table
@@ -34,6 +35,7 @@ EVENT: Final = "settings"
 REFUSALS: Final = (errors.UsageError, errors.TooLargeError, errors.RefusedError, errors.NoSpaceError)
 """The errors that another attempt at a step would raise too."""
 _STAGED: Final = site_table.State.STAGED
+_CLOSED: Final = {"has_problem": False, "reason": ""}  # the reason could quote a purged value
 
 
 class Ending(NamedTuple):
@@ -64,22 +66,48 @@ async def evaluate(
 ) -> Candidate:
     """Raises `UsageError` if the result would break a schema, and the errors of `site_changes.evaluate_write`."""
     space, operations = keyspace(ctx), content.operations(folder)
-    change = guarded.SchemaUpdate(folder, owned_folders.Schema(folder, content.schema)) if content.schema else None
-    schema = change.schema if change else space.owned.schemas.get(folder)
-    if schema is None:
-        raise errors.RefusedError(f"{upward_keys.format_key(folder)} no longer has a schema of its own")
+    own = owned_folders.Schema(folder, content.schema) if content.schema else None
+    change = None if content.schema is None else guarded.SchemaUpdate(folder, own)
+    schema = own if change else space.owned.schemas.get(folder)
     items = None if content.sections is None else tuple(sections.Sections(content.sections).by_selector.values())
     outcome = await site_changes.evaluate_write(ctx, folder, operations, schema, items, is_return=is_return)
     after, problems = outcome.after, effects.rejected_keys(outcome) if is_checked else []
-    if change and is_checked:
-        await guarded.check_result(space, change, operations, is_complete=not after.sections)
-    if is_checked and not (problems or after.sections):
+    if is_checked and not problems:
+        space.server_keys.check(operations)
+        if change:
+            await guarded.check_result(space, change, operations, is_complete=not after.sections)
+        elif schema is None:
+            await space.check_schemas(transactions.Branches(success=operations))
+    if is_checked and schema and after.base.values and not (problems or after.sections):
         validator = validation.Validator(folder, after.checkers)
         problems += await anyio.to_thread.run_sync(validator.of_site, after.base.values)
     if problems:
         raise schema_problems.error(problems, after.checkers)
-    written = (commands.put(keys.folder_record(keys.KV_SCHEMAS, folder), schema.text),) if change else ()
+    if own and (is_checked or is_return):
+        space.owned.check_room(folder, space.server_keys.templates)
+    key = keys.folder_record(keys.KV_SCHEMAS, folder)
+    written = (commands.put(key, own.text) if own else commands.delete(key),) if change else ()
     return Candidate(outcome, operations, written)
+
+
+def find_replaced(
+    owned: owned_folders.OwnedFolders, base: sections.Base, new: record.FolderPatch
+) -> record.FolderPatch:
+    """Return what a change replaces. A deleted key that had a lease would never expire if it came back."""
+    expiring = {name for name, entry in base.entries.items() if entry.lease and new.values.get(name) is None}
+    schema = owned.schemas.get(base.folder)
+    return record.FolderPatch(
+        {name: None if name in expiring else base.values.get(name) for name in new.values},
+        None if new.schema is None else schema.text if schema else b"",
+        None if new.sections is None else owned.sections_of(base.folder).text,
+    )
+
+
+def describe(stored: record.Stored, rights: key_access.Rights) -> staged_changes.Change:
+    """Leave out the reason, which can quote any value, unless the caller may read the whole folder."""
+    change = stored.describe()
+    is_readable = change.prefix.encode().startswith(rights.prefixes(writes=False))
+    return change if is_readable else msgspec.structs.replace(change, reason="")
 
 
 def keyspace(ctx: context.RequestContext) -> transactions.Keyspace:
@@ -92,18 +120,18 @@ def count_keys(base: sections.Base) -> int:
 
 
 def find_disturbance(ctx: context.RequestContext, stored: record.Stored, base: sections.Base) -> str:
-    """Return what has happened to a folder since its record was written, or an empty text. For a change that has only
-    its last stage, the keys that it does not write are irrelevant.
+    """Return what has happened to a folder since its record was written, or an empty text. Until a change is written,
+    only its own keys count.
     """
     owned, folder, own = keyspace(ctx).owned, base.folder, stored.record
     schema, stored_sections = owned.schemas.get(folder), owned.sections_of(folder)
-    if schema is None or schema.revision > stored.revision:
+    if (schema is not None) != own.has_schema or (schema and schema.revision > stored.revision):
         return "another write has changed the schema"
     if stored_sections.revision > stored.revision or bool(stored_sections) != own.has_sections:
         return "another write has changed the sections"
-    is_strict = len(own.change.stages) > 1 or own.change.is_written or not stored.is_running
+    is_strict, staged = own.change.is_written or not stored.is_running, stored.staged_names
     for name, entry in base.entries.items():
-        if entry.mod_revision > stored.revision and (name in own.new.values or (is_strict and not entry.lease)):
+        if entry.mod_revision > stored.revision and (name in staged or (is_strict and not entry.lease)):
             return f"another write has changed {wording.escape_line_breaks(upward_keys.format_key(entry.key))}"
     has_lost_key = any(value is not None and name not in base.entries for name, value in own.old.values.items())
     if count_keys(base) != own.key_count if is_strict else has_lost_key:
@@ -159,16 +187,13 @@ class HeldFolder:
     def find_ending(self) -> Ending | None:
         return find_ending(self._ctx, self.running, self.content.base)
 
-    async def start(self, new: record.Record) -> None:
-        """Record a change, which replaces the previous one."""
+    async def start(self, new: record.Record, others: tuple[commands.Put, ...]) -> None:
+        """Record a change, once the previous one has ended, together with `others` of the folder's records."""
         if self.stored is not None:
-            last, cause = self.stored.record, f"{new.change.author} has started another staged change"
-            if self.stored.is_running:
-                cause += ", and the values stay in the folder" if last.change.is_written else ""
-                last = last.ended(new.change.started, state=staged_changes.SUPERSEDED, cause=cause)
+            last = self.stored.record
             new = new.with_change(earlier=record.outcomes(last.change))
             new = msgspec.structs.replace(new, withdrawals=withdrawals.keep_latest(last.withdrawals, record.EARLIER))
-        await self._write(new, await anyio.to_thread.run_sync(self._release_pilots))
+        await self._commit(new, others, self.content)
         self.event = new.change, f"started with {wording.count(len(new.change.stages), 'stage')}"
 
     async def deliver(self, new: record.Record, candidate: Candidate) -> None:
@@ -193,6 +218,23 @@ class HeldFolder:
         await self._commit(own, (), self.content)
         self.event = own.change, f"stage {change.stage} of {len(stages)}: {result}"
 
+    async def replace_pilots(self, change: staged_changes.Change) -> None:
+        await self._commit(msgspec.structs.replace(self.running.record, change=change), (), self.content)
+        self.event = change, change.warnings[-1]
+
+    async def outdate(self, cause: str) -> None:
+        """Record that another change has been written at once. With a `cause`, that ends a running change."""
+        own = self.running.record
+        if not self.running.is_running:
+            await self._commit(msgspec.structs.replace(own, undone=()).with_change(**_CLOSED), (), self.content)
+        elif cause and own.change.is_written:
+            cause += ", and the values stay in the folder"
+            own = own.ended(self._ctx.clock.wall(), state=staged_changes.SUPERSEDED, cause=cause)
+            await self._commit(own, (), self.content)
+            self.event = own.change, f"was superseded: {cause}"
+        elif cause:
+            await self.go_back(Ending(staged_changes.SUPERSEDED, cause))
+
     async def leave_rejected(self, cause: str, reason: str, notes: tuple[str, ...]) -> None:
         own = self.running.record.ended(
             self._ctx.clock.wall(), state=staged_changes.REJECTED, cause=cause, reason=reason, notes=notes,
@@ -215,11 +257,7 @@ class HeldFolder:
         self.event = ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}"
 
     async def close_problem(self) -> None:
-        """Record that the folder has changed since its change has failed. The reason could quote a purged value."""
-        await self._commit(self.running.record.with_change(has_problem=False, reason=""), (), self.content)
-
-    async def forget(self) -> None:
-        await self._run((commands.delete(keys.folder_record(keys.KV_STAGED, self._folder)),), "", is_exempt=True)
+        await self._commit(self.running.record.with_change(**_CLOSED), (), self.content)
 
     async def _write_inverse(self, ended: record.Record, account: str) -> record.Record:
         content, kept = inverse.invert(self.running.record, self._read_present())
@@ -231,6 +269,7 @@ class HeldFolder:
         except REFUSALS as error:
             reason = "; ".join(filter(None, (ended.change.reason, f"going back has failed: {error.message}")))
             done = ended.with_change(state=staged_changes.STUCK, reason=reason, has_problem=True, notes=())
+            done = msgspec.structs.replace(done, undone=())
             await self._commit(done, (), self.content)
         return done
 
@@ -267,7 +306,7 @@ class HeldFolder:
             if entry.lease or (is_comparable and entry.mod_revision > stored.revision):
                 written.add(name)
         schema = self._owned.schemas.get(self._folder)
-        text = None if schema is None or (is_comparable and schema.revision > stored.revision) else schema.text
+        text = b"" if schema is None else None if is_comparable and schema.revision > stored.revision else schema.text
         versions = (*later(keys.folder_record(keys.KV_SECTIONS, self._folder)), self.content.sections.text)
         return inverse.Present(base.values, written, text, versions)
 
@@ -305,15 +344,18 @@ class HeldFolder:
     async def _commit(
         self, new: record.Record, writes: Sequence[commands.Operation], after: evaluation.FolderState, account: str = ""
     ) -> None:
-        new = msgspec.structs.replace(new, key_count=count_keys(after.base), has_sections=bool(after.sections))
-        put = commands.put(keys.folder_record(keys.KV_STAGED, self._folder), msgspec.msgpack.encode(new))
-        await self._run((put, *writes), account, is_exempt=new.change.state != staged_changes.RUNNING)
-
-    async def _run(self, operations: tuple[commands.Operation, ...], account: str, *, is_exempt: bool) -> None:
-        key = keys.folder_record(keys.KV_STAGED, self._folder)
-        same = commands.compare_mod(key, 0 if self.stored is None else self.stored.revision)
+        key, schema_key = (keys.folder_record(kind, self._folder) for kind in (keys.KV_STAGED, keys.KV_SCHEMAS))
+        has_schema = self._folder in self._owned.schemas
+        if writes and writes[-1].key == schema_key:
+            has_schema = isinstance(writes[-1], commands.Put)
+        new = msgspec.structs.replace(
+            new, key_count=count_keys(after.base), has_sections=bool(after.sections), has_schema=has_schema
+        )
         branches = transactions.Branches(
-            (same,), operations, author=history_recorder.Author(account), ignores_quota=is_exempt
+            (commands.compare_mod(key, 0 if self.stored is None else self.stored.revision),),
+            (commands.put(key, msgspec.msgpack.encode(new)), *writes),
+            author=history_recorder.Author(account),
+            ignores_quota=new.change.state != staged_changes.RUNNING,
         )
         if not (await self._commit_held(branches, "")).succeeded:
             shown = upward_keys.format_key(self._folder)
@@ -333,14 +375,25 @@ async def hold(
         held = HeldFolder(ctx, (await site_changes.read_content(space, folder))[0], commit)
         yield held
     if held.event is not None:
-        await _announce(ctx, *held.event, caller)
+        change, text = held.event
+        await _announce(ctx, f"{_format(change.prefix.encode())} by {change.author}: {text}", change, caller)
+
+
+def _format(key: bytes) -> str:
+    return wording.escape_line_breaks(upward_keys.format_key(key))
+
+
+async def audit_urgent(ctx: context.RequestContext, caller: context.Caller, selected: folders.Selected) -> None:
+    shown = (_format(key) for key, _ in selected if not key_names.is_type_marker(key))
+    detail = f"urgent change of {wording.listing(shown)}"
+    async with ctx.write_lock:
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
 
 
 async def _announce(
-    ctx: context.RequestContext, change: staged_changes.Change, text: str, caller: context.Caller | None
+    ctx: context.RequestContext, text: str, change: staged_changes.Change, caller: context.Caller | None
 ) -> None:
     wall, version = ctx.clock.wall(), ctx.state.version
-    text = f"{wording.escape_line_breaks(upward_keys.format_key(change.prefix.encode()))} by {change.author}: {text}"
     event = records.Event(wall, EVENT, version, now=change.state, reason=text, author=change.author)
     await change_events.load_log(ctx)
     async with ctx.write_lock:

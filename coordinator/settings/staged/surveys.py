@@ -47,6 +47,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
     if question.includes_clients:
         programs += await _list_clients(ctx, question.folder, question.revision)
     assert ctx.kv is not None, "the leader always has a keyspace"
+    is_reconnecting = bool(summary.waiting_servers) and not ctx.settled
     return observations.Observation(
         requested_at,
         programs,
@@ -65,6 +66,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
             for one in ctx.state.expanded.by_server.get(server.name, ())
             if one.enabled
         },
+        collecting_s=max(summary.collecting_s, server_readers.ROUND_S * is_reconnecting),
     )
 
 

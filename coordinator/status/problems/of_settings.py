@@ -83,4 +83,4 @@ def _id(folder: str) -> str:
 
 
 def _owned_folders(ctx: context.RequestContext) -> tuple[str, ...]:
-    return () if ctx.kv is None else tuple(prefix.decode() for prefix in ctx.kv.owned.prefixes)
+    return () if ctx.kv is None else tuple(prefix.decode() for prefix in ctx.kv.owned.recorded)

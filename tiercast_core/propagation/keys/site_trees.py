@@ -61,7 +61,8 @@ class Overlay:
             for name in row.removed:
                 changes.update(dict.fromkeys(self._keys_by_folder.get((folder + name).removesuffix(b"/"), ())))
             for name, cell in table.cells_of(row).items():
-                if (key := folder + name).startswith(self._prefix):
+                # In nested folders, a cell that only keeps revisions must not hide a staged value.
+                if (key := folder + name).startswith(self._prefix) and (cell.value is not None or key not in changes):
                     changes[key] = site_table.visible(folder, name, row, cell, hash_tree.get(self._base, key))
         return hash_tree.share(hash_tree.apply_changes(self._base, changes), (self._base, earlier), self._nodes)
 

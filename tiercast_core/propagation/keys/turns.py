@@ -15,7 +15,7 @@ from collections.abc import Collection, Hashable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from tiercast.api import readers
-from tiercast.common import limits, wording
+from tiercast.common import wording
 
 PROOF_S: Final = 10.0  # a program that fails just after its first successful check still costs only one replica
 ASK_S: Final = 1.0  # between the reports of a replica that asks for a turn, or is about to prove the values
@@ -82,7 +82,7 @@ def decide(
     """Answer a replica that asks for a turn. The caller must record a grant before it decides again.
 
     `ended` has the replicas that have ended or fallen silent, and `lost` counts further ones that may hold a turn.
-    During a staged change, `canary_s` is the result of `canary_time_s`.
+    During a staged change, `canary_s` is for how long the first replica must be ready, as a witness must.
     """
     rejecting = others.get("rejecting", own.wanted).values()
     if rejecting and not own.has_rejected:  # those that have rejected the values may try them again
@@ -112,11 +112,6 @@ def decide(
     if (everybody or expected) and (latest is None or now - latest.reported_at > min(FRESH_S, own.asking_s)):
         return _wait("a report of readiness from", everybody, expected)
     return readers.TurnDecision(is_granted=True)
-
-
-def canary_time_s(stage_s: float) -> float:
-    """Return for how long the first replica of a staged change must be ready, which is as long as for a witness."""
-    return max(stage_s, limits.PROBATION_S)
 
 
 def keeps_turn(ended: Replica, wanted: str, now: float) -> bool:

@@ -7,7 +7,7 @@ from coordinator.keyspace.stages import baselines, observations, record, selecti
 from tiercast.api import readers, staged_changes
 from tiercast_core.propagation.keys import program_hosts
 
-WAIT, PASS, FAIL, TIME_OUT, STAY = verdicts.Kind
+WAIT, PASS, FAIL, TIME_OUT, STAY, REPLACE = verdicts.Kind
 FOLDER, WALL = "/kv/till/", 1e9
 TILL = readers.Reader(
     prefix=FOLDER, host="b1-a", server="b1-a", site="b1", program="till", pid=1, state="current", running_s=9999.0
