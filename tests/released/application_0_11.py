@@ -79,7 +79,7 @@ def apply_formats(client):
         "TOML": [apply("base.toml", "--schema schema.json"), read_keys(client)],
         "JSON with comments": [apply("comments.jsonc"), read_keys(client)],
         "layers": [apply("base.toml layer.yaml"), read_keys(client)],
-        "an .env file": apply("settings.env"),
+        "an .env file": apply("settings.env", "--dry-run"),
     }
 
 

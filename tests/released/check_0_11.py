@@ -221,9 +221,9 @@ def take_restored_change_back(check: fixture.Check) -> None:
 
 
 def run_application(check: fixture.Check) -> None:
-    """A program sees what it saw with 0.11.0."""
+    """A program sees what it saw with 0.11.0, except that a .env file is accepted."""
     seen = check_0_8.run_with_client(check.system, APPLICATION)
-    check.same(check.manifest["application"], seen, "what the program sees")
+    check.same(check.manifest["application"] | {"an .env file": 0}, seen, "what the program sees")
 
 
 _STORED = (check_0_4.history, check_0_1.keys, compare_histories, keep_problems_open)

@@ -45,7 +45,7 @@ class Entries:
 
     def add(self, line: int, name: str, text: str | None, includes: frozenset[str] = frozenset()) -> None:
         if (first := self.current.get(name)) is None:
-            mark = positions.PositionNode(line, 1, line, 1)
+            mark = positions.PositionNode(line, 1, line, 1, written="null" if text is None else "")
             self.current[name] = settings_keys.Node(text, self._file, mark, includes)
         elif first.value == text:
             self.warn(line, f"this entry repeats line {first.mark.line}")

@@ -23,6 +23,7 @@ def keys(name, text, *profiles):
 def test_each_entry_of_an_env_file_is_a_key(name):
     text = "# till\n\nexport A=1\nb = x y # note\nC=\"1\\n2 # 3\"\nD='a\nb'\nE=\nF=Hello: a=b#c\n"
     assert keys(name, text) == {"A": "1", "b": "x y", "C": "1\n2 # 3", "D": "a\nb", "E": "", "F": "Hello: a=b#c"}
+    assert keys(name, "UNSET\n") == {"UNSET": "null"}
 
 
 @pytest.mark.parametrize(
