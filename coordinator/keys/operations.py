@@ -474,12 +474,9 @@ async def txn(
     free_bytes = limits.KV_PAGE_BYTES
     responses = []
     for operation, own, response in zip(operations, executed, results, strict=False):
-        shown = (
-            port.Deleted(max(response.count - hidden.get(own, 0), 0))
-            if isinstance(response, port.Deleted)
-            else response
+        responses.append(
+            _response(operation, response, arguments.encoding, free_bytes, hidden.get(own, 0) if hidden else 0)
         )
-        responses.append(_response(operation, shown, arguments.encoding, free_bytes))
         free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
     return kv_types.Done(
         revision=result.revision,
@@ -619,16 +616,16 @@ def _operation(access: Access, operation: kv_types.Operation, encoding: kv_types
 
 
 def _response(
-    operation: kv_types.Operation, response: port.Response, encoding: kv_types.Encoding, room: int
+    operation: kv_types.Operation, response: port.Response, encoding: kv_types.Encoding, room: int, hidden: int
 ) -> kv_types.Response:
     """Build the response to one operation of a transaction, using at most `room` bytes for keys and values. If some
-    keys do not fit, they are omitted and the response's field `more` is set.
+    keys do not fit, they are omitted and the response's field `more` is set. A deletion has removed `hidden` markers.
     """
     match response:
         case port.PutDone():
             return kv_types.Response(op=operation.op)
         case port.Deleted(count):
-            return kv_types.Response(op=operation.op, deleted=count)
+            return kv_types.Response(op=operation.op, deleted=max(count - hidden, 0))
         case port.Ranged(found, more):
             items = _split_markers(found)[0] if operation.prefix else found
             fitting = _count_fitting(items, keys_only=False, room=room, least=0)

@@ -1,4 +1,4 @@
-"""Keeps the types and the order of a file's values beside their keys, and reads the keys with them. Does no I/O.
+"""Keeps the types and the order of a file's values with their keys, and reads the keys with them. Does no I/O.
 
 Each mapping has a *marker*: an empty key such as `db/.types-0-port=n,host=s/`, whose name lists the mapping's entries
 in their order. Because a marker is a key, it has the revisions, the history and the copies of the values. Because it

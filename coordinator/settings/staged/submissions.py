@@ -20,7 +20,7 @@ from coordinator.state import keys
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import kv, staged_changes
-from tiercast.common import key_names, limits
+from tiercast.common import key_names, key_types, limits
 from tiercast_core.document import rollout_settings, upward_keys
 
 _Found: Final = staged_changes.Found
@@ -38,7 +38,9 @@ async def start(
     ctx: context.RequestContext, caller: context.Caller, request: staged_changes.NewChange
 ) -> staged_changes.Found:
     """Raises the errors of `operations.txn`, and `RefusedError` if the change needs stages that it cannot have."""
-    return await _Submission(ctx, caller, request, is_dry_run=False).run()
+    submission = _Submission(ctx, caller, request, is_dry_run=False)
+    misfits, found = await submission.describe_misfits(), await submission.run()
+    return msgspec.structs.replace(found, warnings=(*found.warnings, *misfits))
 
 
 class _Submission:
@@ -71,6 +73,18 @@ class _Submission:
             guarded.check_rights(ctx, caller, self._guarded, "stages")
         elif not (is_dry_run or self._selected):
             access.rights.check_write(self._guarded)
+
+    async def describe_misfits(self) -> list[str]:
+        """Return a warning if the change is one put, whose value does not have the type that a file gave its key."""
+        if len(self._keys) != 1 or (value := self._keys[0][1].value) is None:
+            return []
+        key, data = self._keys[0][0], key_access.decode_text(value, self._request.encoding)
+        prefix = key[: key.rfind(b"/") + 1] + key_names.TYPE_MARKER.encode()
+        markers = (await self._space.store.scan(prefix, limit=limits.KV_PAGE_KEYS)).items
+        name, *names = (
+            one.removeprefix(keys.KV).decode(errors="replace") for one in (key, *(item.key for item in markers))
+        )
+        return key_types.Types(names).describe_misfits({name: data.decode(errors="replace")})
 
     async def run(self) -> staged_changes.Found:
         ctx, request = self._ctx, self._request

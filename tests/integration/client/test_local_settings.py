@@ -18,7 +18,7 @@ from nodeagent.servershell.local import local_keys, view_socket
 from tests.simulation.published_keys import SIGNER
 from tests.support import conditions, installation
 from tiercast import aio
-from tiercast.common import clock, limits
+from tiercast.common import clock, key_types, limits
 from tiercast.settings import live, reports, sources
 from tiercast_core.hop.keys import replica
 from tiercast_core.propagation.keys import hash_tree, origin
@@ -71,10 +71,10 @@ class Agent:
 
         return conditions.until(find, lambda: f"a report has {fields}, unlike {self.acks}")[0]
 
-    def publish(self, price, rate=1, prefix="shop/", age_s=0.0):
+    def publish(self, price, rate=1, prefix="shop/", age_s=0.0, markers=()):
         """Replace the server's copy with the next revision."""
         self.revision, self._published = self.revision + 1, (f"/kv/{prefix}".encode(),)
-        values = {b"/kv/shop/price": price, b"/kv/shop/tax/rate": rate}
+        values = {b"/kv/shop/price": price, b"/kv/shop/tax/rate": rate} | {one.encode(): "" for one in markers}
         entries = [hash_tree.Entry(key, str(value).encode(), 1, self.revision, 1) for key, value in values.items()]
         source = origin.Origin({"north": self._published}, entries, self.revision)
         snapshot = source.snapshot("north", origin.Signer(1, 1, SIGNER.sign), time.monotonic() - age_s)
@@ -277,3 +277,12 @@ def test_exec_follows_the_published_keys_and_reports_a_rejection(agent, tmp_path
             conditions.until(lambda: not program_problems.read(tmp_path))
         finally:
             process.terminate()
+
+
+def test_a_program_at_a_branch_gets_the_types_and_no_listing_has_them(agent):
+    agent.publish(10115, markers=key_types.to_markers("/kv/shop/", {"tax": "", "price": key_types.STRING}))
+    local = [installation.command(), "kv", "exec", "shop/", "--local"]
+    done = subprocess.run([*local, "--env-json", "A", "--", "printenv", "A"], capture_output=True, check=True)
+    assert done.stdout == b'{"tax":{"rate":1},"price":"10115"}\n'
+    listed = tiercast.Local().read("shop/", prefix=True).items
+    assert [item.key for item in listed] == ["/kv/shop/price", "/kv/shop/tax/rate"]

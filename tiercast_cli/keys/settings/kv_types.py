@@ -68,11 +68,11 @@ def _place_sections(
     for section in sections:
         for name, codes in section.codes.items():
             above = (f"{one}/" for one in key_tree.folders([name]))
-            home = max((one for one in above if one in folders and not one.startswith(removed)), key=len, default="")
-            own, text = name.removeprefix(home), section.texts[name]
-            usual = found[home].setdefault(own, first.setdefault(name, codes))
+            anchor = max((one for one in above if one in folders and not one.startswith(removed)), key=len, default="")
+            own, text = name.removeprefix(anchor), section.texts[name]
+            usual = found[anchor].setdefault(own, first.setdefault(name, codes))
             if key_types.choose(text, usual) != (wanted := key_types.choose(text, codes)):
-                found[home][key_types.name_exception(own, text)] = wanted
+                found[anchor][key_types.name_exception(own, text)] = wanted
     return dict(found)
 
 

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 import yaml
 
-from tests.support import history_world
-from tiercast.api import kv
+from tests.support import history_world, staged_world
+from tiercast.api import base, kv, staged_changes
 from tiercast.common import key_names, key_shapes, key_types
 from tiercast.settings import models
 from tiercast_cli.keys.settings import kv_changes, kv_file, kv_schemas, kv_sites_file, kv_types
@@ -76,6 +76,14 @@ async def test_a_put_keeps_the_type_and_a_text_that_does_not_fit_is_named(world)
     assert warning.endswith("arrive as text: count (number)")
 
 
+@pytest.mark.parametrize(("text", "count"), [("many", 1), ("2.50", 0), ("null", 0)])
+async def test_the_writer_is_warned_of_a_text_that_does_not_fit(world, text, count):
+    await apply(world, "db: {port: 1}\n")
+    write = staged_changes.Write(key="shop/db/port", value=text)
+    found = await world.call(base.Verb.KV_STAGE, staged_changes.NewChange(writes=(write,), urgent=True))
+    assert ["shop/db/port (number)" in one for one in found.get("warnings", ())] == [True] * count
+
+
 async def test_the_schema_types_keys_that_the_file_lacks(world, tmp_path):
     tenant = {"properties": {"zip": {"type": "string"}}}
     fields = {"id": {"type": "string"}, "pin": {"type": ["string", "null"]}, "at": {"additionalProperties": tenant}}
@@ -101,6 +109,16 @@ async def test_a_change_of_only_types_or_order_is_shown_and_can_be_reverted(worl
     assert to_json(await read(world)) == '{"b":2,"a":"1"}'
     await run(world, "revert", "shop/", "--prefix", "--to", str(revision), "--yes")
     assert to_json(await read(world)) == '{"a":1,"b":2}'
+
+
+async def test_a_staged_change_takes_its_types_back(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with (world := staged_world.World(monkeypatch)).leader():
+        await world.label(staged_world.COUNTRIES)
+        assert (await world.kv_apply("id: 1\n", None, schema={})).exit == 0
+        text = f"word: '{staged_world.WRONG}'\nid: '1'\n"
+        assert (await world.kv_apply(text, None, "--auto-revert", "--stage-time", "0s", schema={})).exit == 5
+        assert to_json(await read(world, "till/")) == '{"id":1}'
 
 
 async def test_two_files_for_one_folder_do_not_reorder_each_other(world):
