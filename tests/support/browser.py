@@ -1,10 +1,12 @@
 """Opens the web UI in Debian's Chromium, by default with a coordinator that responds from a table."""
 
 import contextlib
+import pathlib
 import shutil
 
 import anyio
 import msgspec
+import playwright
 import pytest
 from aiohttp import test_utils
 from axe_playwright_python.base import AXE_SCRIPT
@@ -19,6 +21,7 @@ from tiercast_core.host import metrics
 
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or ""
 """The headless shell renders pages with the same engine as the whole browser, in less CPU time."""
+NODE = pathlib.Path(playwright.__file__).with_name("driver") / "node"
 DISABLED_FEATURES = (
     "WebUIOmniboxPopup", "WebUIOmniboxAimPopup",  # each window would render two hidden pages for its address bar
     # The option replaces Playwright's own, so the features that Playwright disables on Linux follow.

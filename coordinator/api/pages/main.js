@@ -78,7 +78,7 @@ let leave = null;
 let turns = 0;
 let editedAddress = ""; // of the page whose edits the user is being asked about
 
-const home = () => PAGES.find(([name]) => !closedPages.has(name))?.[0] ?? "overview";
+const startPage = () => PAGES.find(([name]) => !closedPages.has(name))?.[0] ?? "overview";
 
 function closePagesFor(account) {
   closedPages.clear();
@@ -90,7 +90,7 @@ function closePagesFor(account) {
 function place() {
   const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
   const [name = "", ...about] = path.split("/").map(decoded);
-  return { name: name || home(), about, query: new URLSearchParams(query) };
+  return { name: name || startPage(), about, query: new URLSearchParams(query) };
 }
 
 function decoded(word) {
@@ -105,7 +105,7 @@ function frame() {
   const here = place().name;
   const current = DETAILS.get(here)?.[1] ?? here;
   show(top,
-    h("a", { class: "brand", href: `#/${home()}` }, "Tiercast"),
+    h("a", { class: "brand", href: `#/${startPage()}` }, "Tiercast"),
     h("span", { class: "system", title: `Cluster ${who.cluster}` }, who.master_domain || who.cluster),
     finder,
     seesStatus(who) && h("span", { id: "link", role: "status" }),
@@ -182,7 +182,7 @@ async function turn() {
   frame();
   show(main, view);
   if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the start page", "#/"))));
-  if (name === "overview" && name !== home()) return location.replace("#/");
+  if (name === "overview" && name !== startPage()) return location.replace("#/");
   if (closedPages.has(name)) return show(view, heading("You have no access to this page"), card("", empty("Your account or your token does not allow it", who.scopes.length > 0 && `The token's scopes are ${who.scopes.join(", ")}.`)));
   show(view, loading());
   try {

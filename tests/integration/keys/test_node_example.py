@@ -5,16 +5,14 @@ import subprocess
 import types
 
 import anyio.from_thread
-import playwright
 import pytest
 
 from nodeagent.servershell.local import local_keys, view_socket
-from tests.support import conditions, local_agent
+from tests.support import browser, conditions, local_agent
 from tiercast.common import clock
 from tiercast_core.settings import program_problems
 
 pytestmark = pytest.mark.integration
-NODE = pathlib.Path(playwright.__file__).with_name("driver") / "node"
 EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "till" / "till.js"
 
 
@@ -42,7 +40,9 @@ def test_the_example_accepts_rejects_and_reports_again_after_a_restart_of_the_ag
     (state / "files").mkdir(parents=True)
     with anyio.from_thread.start_blocking_portal() as portal:
         serving, _ = portal.start_task(serve)
-        program = subprocess.Popen([NODE, EXAMPLE, "till/"], env={"TIERCAST_SOCKET": path, "TIERCAST_ROLE": "till"})
+        program = subprocess.Popen(
+            [browser.NODE, EXAMPLE, "till/"], env={"TIERCAST_SOCKET": path, "TIERCAST_ROLE": "till"}
+        )
         try:
             expect("current", 1, "", price=250, discount=10)
             expect("rejected", 1, reason, discount=300)

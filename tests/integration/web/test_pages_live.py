@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import pathlib
 import re
 import shlex
 import signal
@@ -13,10 +14,10 @@ from playwright.sync_api import expect, sync_playwright
 
 from bench.demo import addresses
 from tests.integration import two_site_cluster
-from tests.integration.keys import test_node_example
 from tests.support import browser, loaded_commands
 
 C1 = addresses.ServerAddress("c1", "central", "127.0.33.1")
+TILL = pathlib.Path(__file__).parents[3] / "examples" / "till" / "till.js"
 pytestmark = pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium")
 
 
@@ -27,7 +28,7 @@ def mic_pid(running):
 
 
 def show_a_rejection_by_the_example_till(running, page):
-    command = [str(test_node_example.NODE), str(test_node_example.EXAMPLE), "till/"]
+    command = [str(browser.NODE), str(TILL), "till/"]
     till = {"type": "process", "params": {"command": command}}
     document = yaml.safe_load(running.run("show", "active", "--document").out)
     document |= {"schema": "tiercast/2", "keys": {"publish": ["till/"]}, "roles": document["roles"] | {"till": till}}
