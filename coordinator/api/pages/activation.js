@@ -20,7 +20,7 @@ export function activation(who, activated) {
     shown = review(who, { source: () => ({ revision }), inputs: kept ?? {}, onSubmit: () => () => { activated(); } });
     show(element, card(`Activate revision ${revision}`,
       !kept && banner("warn", "This revision was prepared elsewhere", ["Rollout options that were planned for it are not known here. Without options, the document's settings apply."]),
-      shown.options, shown.result));
+      shown.options), card("Review and apply", shown.result));
     shown.plan();
   };
   return { element, draw, stop: () => shown?.stop() };
