@@ -97,7 +97,7 @@ class Tiercast:
         self.change_settings()
 
     def change_settings(self) -> None:
-        """Change a setting, and wait until the program of every branch has confirmed it."""
+        """Change a setting at once, and wait until the program of every branch has confirmed it."""
         self._apply_settings(self._count)
 
     def _apply_settings(self, programs: int) -> None:
@@ -105,7 +105,7 @@ class Tiercast:
         self._tax += 1
         values.write_text(json.dumps({"tax": self._tax}), encoding="utf-8")
         schema.write_text(json.dumps({"properties": {"tax": {"type": "integer"}}}), encoding="utf-8")
-        wait = ("--wait", "--min-programs", str(programs), "--timeout", f"{branches.COMMAND_S - 60:g}s")
+        wait = ("--urgent", "--wait", "--min-programs", str(programs), "--timeout", f"{branches.COMMAND_S - 60:g}s")
         words = ("kv", "apply", str(values), FOLDER, "--schema", str(schema), "--yes", *wait)
         story.good(self._world.run(*words, is_timed=True))
 

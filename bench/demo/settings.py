@@ -1,5 +1,5 @@
 """The steps of the demo for an application's settings: one change reaches north late, a program rejects another, and a
-third stops at the pilot.
+third stops at the first site.
 """
 
 import dataclasses
@@ -12,7 +12,7 @@ from bench.demo.observe import UnseenError
 
 FOLDER = "shop/"
 BRANCH_SERVER = "n2"
-REJECTED = 5  # the exit code of `kv apply --wait`
+REJECTED = 5  # the exit code of `kv apply`
 _SCHEMA = {"type": "object", "properties": {"price": {"type": "integer"}, "pool_size": {"type": "integer"}}}
 _PROGRAM = """\
 import dataclasses, signal, sys, tiercast
@@ -56,7 +56,7 @@ def publish(position: story.Story) -> None:
 
 def change_without_north(position: story.Story) -> None:
     """Change a setting while the site north is offline."""
-    with position.show.step("raise the price to 12 while north is offline: `kv apply --wait`"):
+    with position.show.step("raise the price to 12 while north is offline: `kv apply`"):
         ran = story.good(_apply(position, price=12, pool_size=20))
         _expect_at_central(position, "price 12, pool_size 20")
         if BRANCH_SERVER not in ran.out:
@@ -72,26 +72,24 @@ def reach_north(position: story.Story) -> None:
 
 
 def reject(position: story.Story) -> None:
-    """Apply a value that fits the schema but not the program, and go back with the command that the hint gives."""
-    with position.show.step("set pool_size to 500, which the schema allows but the program rejects: `kv apply --wait`"):
+    """Apply a value that fits the schema but not the program, and check that it goes back by itself."""
+    with position.show.step("set pool_size to 500, which the schema allows but the program rejects: `kv apply`"):
         ran = _apply(position, price=12, pool_size=500)
-        _, _, hint = ran.stderr.partition("hint: to go back, run `tiercast ")
-        if ran.code != REJECTED or "rejected by shop" not in ran.out or not hint:
+        if ran.code != REJECTED or "rejected by shop" not in ran.out:
             raise UnseenError(f"`kv apply` should have reported a rejection, but printed {ran.out + ran.stderr!r}")
         _expect_at_central(position, "price 12, pool_size 20")
-        position.show.seen(*(line for line in _answers(ran) if not line.startswith("stored on ")))
-        revert = hint.partition("`")[0]
-        reverted = position.run(*revert.split(), "--yes", "--wait")
-        position.show.seen(f"exit code {ran.code}; after `{revert}`, {_answers(reverted)[0]}")
+        if (size := position.run("kv", "get", f"{FOLDER}pool_size").out.strip()) != "20":
+            raise UnseenError(f"pool_size should have gone back to 20, but is {size}")
+        position.show.seen(*ran.out.splitlines()[-2:], f"exit code {ran.code}")
 
 
 def stop_at_pilot(position: story.Story) -> None:
-    """Apply the wrong value again, but to the site north first, and check that it goes back by itself."""
-    with position.show.step("set pool_size to 500 at the pilot site first: `kv apply --stages site:north,rest`"):
+    """Apply the wrong value again while north has a program too, and check that only north gets it."""
+    with position.show.step("start the shop at north too, and set pool_size to 500 again: `kv apply`"):
         world = position.world
         world.launch("pilot", [sys.executable, str(world.root / "shop.py"), str(world.directory(BRANCH_SERVER))])
         position.until(lambda: BRANCH_SERVER in _reporting_servers(position), "the shop at north has its settings")
-        ran = _apply(position, "--stages", f"site:{story.NORTH},rest", price=15, pool_size=500)
+        ran = _apply(position, price=15, pool_size=500)
         if ran.code != REJECTED or f"stage 1 of 2: rejected by shop on {BRANCH_SERVER}" not in ran.out:
             raise UnseenError(f"the change should have stopped at north, but printed {ran.out + ran.stderr!r}")
         position.until(lambda: _price_at_north(position) == 12, "north has the price 12 again")
@@ -105,9 +103,9 @@ def _reporting_servers(position: story.Story) -> set[str]:
     return {one["server"] for one in listed if one["state"] == "current"}
 
 
-def _apply(position: story.Story, *options: str, price: int, pool_size: int) -> cluster.Ran:
+def _apply(position: story.Story, *, price: int, pool_size: int) -> cluster.Ran:
     (position.world.root / "shop.yaml").write_text(f"price: {price}\npool_size: {pool_size}\n", encoding="utf-8")
-    words = ("kv", "apply", "shop.yaml", FOLDER, "--schema", "shop.schema.json", *options)
+    words = ("kv", "apply", "shop.yaml", FOLDER, "--schema", "shop.schema.json")
     return position.world.run(*words, "--yes", "--wait", "--timeout", story.WAIT)
 
 

@@ -194,7 +194,7 @@ class Chain:
     @property
     def no_wait(self):
         """The options for a write of keys that must not depend on servers and programs."""
-        return ("--no-wait",) if self.offers("kv put", "--no-wait") else ()
+        return ("--urgent", "--no-wait") if self.offers("kv put", "--urgent") else ()
 
     @functools.cached_property
     def _has_exec(self):

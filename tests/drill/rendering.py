@@ -46,7 +46,7 @@ def _apply(chain, connections, *options):
     (chain.root / "web.json").write_text(json.dumps({"connections": connections}), encoding="utf-8")
     (chain.root / "web.schema.json").write_text('{"properties": {"connections": {"type": "string"}}}', encoding="utf-8")
     return chain.run(
-        "kv", "apply", "web.json", FOLDER, "--schema", "web.schema.json", "--yes", *chain.no_wait, *options
+        "kv", "apply", "web.json", FOLDER, "--schema", "web.schema.json", "--yes", *(options or chain.no_wait)
     )
 
 

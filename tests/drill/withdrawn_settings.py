@@ -19,7 +19,14 @@ def _apply(chain, mode, *options):
     (chain.root / "kiosk.json").write_text(json.dumps({"mode": mode}), encoding="utf-8")
     (chain.root / "kiosk.schema.json").write_text('{"properties": {"mode": {"type": "string"}}}', encoding="utf-8")
     return chain.run(
-        "kv", "apply", "kiosk.json", kiosks.FOLDER, "--schema", "kiosk.schema.json", "--yes", *chain.no_wait, *options
+        "kv",
+        "apply",
+        "kiosk.json",
+        kiosks.FOLDER,
+        "--schema",
+        "kiosk.schema.json",
+        "--yes",
+        *(options or chain.no_wait),
     )
 
 

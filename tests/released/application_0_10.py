@@ -104,7 +104,8 @@ def follow_settings(client, folder):
     with client.settings("shop/", Listener, cache=str(cache), on_change=updates.put, **LENIENT) as settings:
         seen["at first"] = [msgspec.structs.asdict(settings.current), describe_own_readers("current")]
         seen["an accepted change"] = [apply_and_wait(folder, {"port": 81}), updates.get(timeout=WAIT_S).port]
-        code = apply_and_wait(folder, {"port": TAKEN_PORT})
+        urgent = ["--urgent"] * ("--urgent" in run_command("kv", "apply", "--help").stdout)  # the step of an upgrade
+        code = apply_and_wait(folder, {"port": TAKEN_PORT}, *urgent)
         error_name = type(settings.error).__name__
         seen["a rejected change"] = [code, settings.current.port, error_name, describe_own_readers("rejected")]
         code, update = apply_and_wait(folder, {"port": 82}), updates.get(timeout=WAIT_S)

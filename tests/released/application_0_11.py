@@ -87,11 +87,12 @@ def follow_settings(client):
     run_command("secret put shop/password --yes", given="a password").check_returncode()
     with client.settings("shop/", Shop, secrets="shop/", secret_cache="cache", on_change=on_change) as settings:
         first = settings.current
+        urgent = " --urgent" * ("--urgent" in run_command("kv apply --help").stdout)  # the step of an upgrade
         return {
             "at first": [first.port, first.pause.total_seconds(), first.password],
             "the mode of the cache": oct(stat.S_IMODE(pathlib.Path("cache").stat().st_mode)),
             "one program": apply("base.toml", f"{WAIT} --min-programs 1"),
-            "a failed callback": [apply("callback.yaml", WAIT), settings.current.port, read_states()],
+            "a failed callback": [apply("callback.yaml", WAIT + urgent), settings.current.port, read_states()],
             "a later callback": [apply("base.toml", WAIT), read_states()],
             "a change that goes back": [apply("taken.yaml", "--auto-revert --stage-time 5s"), read_keys(client)],
             "a change that stays": [

@@ -6,6 +6,14 @@ from tiercast.api import base, browsing, kept_values, kv, readers, site_values, 
 
 ITEM = kv.Item(key="/kv/app/leader", value="n1", create_revision=41, mod_revision=42, version=2, lease=7)
 LEASE = kv.Lease(lease=7, ttl_s=10.0, left_s=8.5, holder="admin")
+CONFLICT = staged_changes.Found(outcome=staged_changes.CONFLICT)
+
+
+def written(revision: int, **fields: Any) -> staged_changes.Found:
+    """Return the response to a change that is written at once."""
+    return staged_changes.Found(outcome=staged_changes.UNREAD, done=kv.Done(revision=revision, **fields))
+
+
 GOOD: dict[str, Any] = {
     base.Verb.KV_GET: kv.Ranged(revision=42, items=(ITEM,)),
     base.Verb.KV_BROWSE: browsing.Browsed(
@@ -16,7 +24,7 @@ GOOD: dict[str, Any] = {
     base.Verb.KV_SITES: site_values.FolderSites(prefix="/kv/app/", revision=42),
     base.Verb.KV_STAGED: staged_changes.Found(),
     base.Verb.KV_PLAN_STAGES: staged_changes.Found(),
-    base.Verb.KV_STAGE: staged_changes.Found(),
+    base.Verb.KV_STAGE: written(43, responses=(kv.Response(op="put"),), is_followed=False),
     base.Verb.KV_ABORT: staged_changes.Found(),
     base.Verb.KV_ACK: readers.Acked(),
     base.Verb.KV_READERS: readers.Readers(revision=1),

@@ -71,14 +71,18 @@ class World(people_world.World):
     async def write_directly(self, *operations):
         return (await self.store.commit(commands.Txn((), operations))).revision
 
+    def skips_wait(self):
+        """The clock stands still, so a new leader would collect reports forever."""
+        return followers.collecting_s(self.served.ctx)
+
     async def tiercast(self, *words, before_write=None, **how):
         """Run a command against the leader. `before_write` is awaited before each transaction."""
         is_write = words[0] == "kv" and words[1] in {"put", "del", "apply", "revert", "import"}
-        if is_write and followers.collecting_s(self.served.ctx):  # the clock stands still, so that would never end
+        if is_write and self.skips_wait():
             words = (*words[:2], "--no-wait", *words[2:])
 
         async def respond(route, request):
-            if before_write is not None and route.verb == V.KV_TXN:
+            if before_write is not None and route.verb in {V.KV_TXN, V.KV_STAGE}:
                 await before_write()
             await anyio.wait_all_tasks_blocked()
             code, answer = await self.ask(self.served, route.verb, request)

@@ -34,6 +34,7 @@ class DeferredSettings(live.Settings[_M]):
         self._rejected: live.Converted[_M] | None = None
         self._reason = self._postponed = self._failure = ""
         self._has_failed = self._is_rotating = False
+        self._earlier_revision = 0
         self.ready_timeout_s = 0.0
         """How long the program may take to become ready with new settings, if that is limited."""
 
@@ -70,14 +71,20 @@ class DeferredSettings(live.Settings[_M]):
         self._report()
 
     def reject(
-        self, failed: live.Converted[_M], reason: str, *, is_last: bool = False, is_rotating: bool = False
+        self,
+        failed: live.Converted[_M],
+        reason: str,
+        *,
+        is_last: bool = False,
+        is_rotating: bool = False,
+        earlier_revision: int = 0,
     ) -> None:
         """Report that the program fails with a snapshot, until other settings arrive. With `is_last`, the program is
         not started again, and the rejection outlasts this process. With `is_rotating`, the program has yet to try the
-        snapshot's secrets.
+        snapshot's secrets. `earlier_revision` is that of the values with which the program is starting instead.
         """
         with self._lock:
-            self._is_rotating = is_rotating
+            self._is_rotating, self._earlier_revision = is_rotating, earlier_revision
             self._rejected, self._reason, self._has_failed = failed, reason, is_last
             if is_last or _are_equal(failed, self._confirmed):
                 self._confirmed = None
@@ -133,6 +140,7 @@ class DeferredSettings(live.Settings[_M]):
             if not confirmed and (prefix := new.snapshot.secrets.prefix):  # a wait for a secret must outlast a restart
                 status = status._replace(secrets=readers.SecretsInUse(prefix=prefix, state=""))
             if self._rejected is not None:
+                status = status._replace(revision=status.revision or self._earlier_revision)
                 rejected = live.Rejection(self._rejected.snapshot, self._reason).add_to(status)
                 status = rejected._replace(secrets=status.secrets) if self._is_rotating else rejected
             elif self._confirmed is not new:

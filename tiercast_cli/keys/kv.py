@@ -18,8 +18,17 @@ from tiercast.common import decoding, key_names, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import command_group, exits, options, session, yes_option
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_listing, kv_outbox, kv_programs, kv_published, kv_requests, kv_site_listing, kv_watch
-from tiercast_cli.keys.settings import kv_schemas, kv_site_writes, site_text
+from tiercast_cli.keys import (
+    kv_listing,
+    kv_outbox,
+    kv_programs,
+    kv_published,
+    kv_requests,
+    kv_site_listing,
+    kv_watch,
+    kv_writes,
+)
+from tiercast_cli.keys.settings import kv_schemas, site_text
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
@@ -164,7 +173,7 @@ def _report_nothing_found(console: session.Session, key: str, *, prefix: bool) -
 )
 @click.option("--site", metavar="NAME", help="Set the value only at this site, in its section of an owned folder.")
 @kv_published.local_write_options
-@kv_published.wait_options
+@kv_writes.write_options
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
 @yes_option.accepted
@@ -177,7 +186,7 @@ def put(  # noqa: PLR0913 one for each option
     *,
     if_absent: bool,
     socket: str | None,
-    wait: kv_requests.Wait | None,
+    writer: kv_writes.Writer,
     ttl: float | None = None,
     site: str | None = None,
 ) -> int:
@@ -187,8 +196,9 @@ def put(  # noqa: PLR0913 one for each option
     empty value, give '' as VALUE. If the condition of --if-absent or --if-revision is not met, nothing is changed and
     the exit code is 4.
 
-    If the key is published or programs report on its folder, the command waits until every reachable server has stored
-    it and the programs have answered. The exit code is 5 if a program rejects the value, and 6 after the timeout.
+    If programs read the key, the change goes in stages and goes back if one of them fails, as for `kv apply`. A write
+    with a lease, a TTL or a condition always takes effect at once. The command returns when the reachable servers and
+    programs have the value. The exit code is 5 if a program rejects it, and 6 after a timeout.
 
     With --local, the command sets a key that the local server reports, and returns when the key is on that server's
     disk, even if the server is offline. Only with --wait or --timeout does it wait for the coordinator.
@@ -200,23 +210,43 @@ def put(  # noqa: PLR0913 one for each option
         )
     if site is not None and socket is not None:
         raise errors.UsageError("--site and --local cannot be used together")
-    if (site, socket) != (None, None) and (lease or if_absent or if_revision is not None or ttl is not None):
+    if is_immediate := bool(lease or if_absent or if_revision is not None or ttl is not None):
+        writer.reject_stages("--lease, --ttl, --if-absent or --if-revision")
+    if (site, socket) != (None, None) and is_immediate:
         option = "--local" if site is None else "--site"
         raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
     if site is not None:
         data = kv_outbox.read_value(console, value, limits.KV_SECTIONS_BYTES)
-        return kv_site_writes.write(console, key, site, data, wait, form)
+        return _write_at_site(key, site, data, writer, form)
     if socket is not None:
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
-        return kv_outbox.write(socket, "put", key, data, kv_published.local_wait_s(wait), form)
+        return kv_outbox.write(socket, "put", key, data, writer.local_wait_s(), form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
+    if not is_immediate:
+        write = _encode_put(key, data)
+        result = _submit(writer, {"encoding": write.pop("encoding", None), "writes": [write]})
+        return writer.finish(key, result, form, is_single=True)
     request = _encode_put(key, data) | {"lease": lease} | ({} if ttl is None else {"ttl_s": ttl})
     if if_absent or if_revision is not None:
         answer = _put_if_revision(console, request, if_revision or 0)
     else:
         answer = kv_requests.post(console, "put", request)
     _read_result(console, answer)
-    return kv_published.finish_write(console, key, wait, form, msgspec.json.decode(answer.body), is_single=True)
+    return writer.finish(key, kv_writes.Result(msgspec.json.decode(answer.body)), form, is_single=True)
+
+
+def _write_at_site(key: str, site: str, data: bytes | None, writer: kv_writes.Writer, form: str) -> int:
+    from tiercast_cli.keys.settings import kv_site_writes  # noqa: PLC0415 an ordinary put does not need schemas
+
+    return kv_site_writes.write(writer.console, key, site, data, writer, form)
+
+
+def _submit(writer: kv_writes.Writer, request: dict[str, Any], *, is_prefix: bool = False) -> kv_writes.Result:
+    if (result := writer.write(request)) is None:
+        raise errors.ConflictError("nothing was written, because the keys have just changed", hint="try again")
+    if count := result.fields.get("overriding_sites"):
+        writer.console.message(site_text.describe_write(count, is_prefix=is_prefix))
+    return result
 
 
 def _encode_put(key: str, data: bytes) -> dict[str, Any]:
@@ -232,7 +262,7 @@ def _read_result(console: session.Session, answer: api_client.Answer, *, is_pref
         console.message(site_text.describe_write(done.overriding_sites, is_prefix=is_prefix))
     for folder in done.staged_folders or ():
         name = wording.escape_line_breaks(folder.removeprefix(key_names.ROOT))
-        console.message(f"note: {name} had a staged change; writing or deleting a key that has no lease ends it")
+        console.message(f"note: {name} had a staged change, which a write to one of its keys ends")
     return done
 
 
@@ -265,7 +295,7 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
 @click.option("--purge", is_flag=True, help="Remove the history too, for example of a password stored by mistake.")
 @click.option("--site", metavar="NAME", help="Remove KEY from this site's section, so that the site inherits it again.")
 @kv_published.local_write_options
-@kv_published.wait_options
+@kv_writes.write_options
 @options.yes
 @options.system
 @printing.output_option("plain", *_STRUCTURED)
@@ -275,15 +305,15 @@ def delete(  # noqa: PLR0913 one for each option
     *,
     prefix: bool,
     socket: str | None,
-    wait: kv_requests.Wait | None,
+    writer: kv_writes.Writer,
     yes: bool,
     purge: bool = False,
     site: str | None = None,
 ) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted.
 
-    To delete all keys, give the prefix /kv/. A purge cannot be undone, and is recorded in the audit log. The
-    command waits for servers and programs as `kv put` does.
+    To delete all keys, give the prefix /kv/. A purge cannot be undone, and is recorded in the audit log. Stages
+    and waiting work as for `kv put`, but a purge takes effect at once.
     """
     console = session.current()
     if not key:
@@ -291,23 +321,24 @@ def delete(  # noqa: PLR0913 one for each option
     if site is not None:
         if prefix or purge or socket is not None:
             raise errors.UsageError("--prefix, --purge and --local cannot be used with --site")
-        return kv_site_writes.write(console, key, site, None, wait, form)
+        return _write_at_site(key, site, None, writer, form)
     if socket is not None:
         if prefix:
             raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")
         if purge:
             raise errors.UsageError("--purge cannot be used with --local")
-        return kv_outbox.write(socket, "delete", key, b"", kv_published.local_wait_s(wait), form)
+        return kv_outbox.write(socket, "delete", key, b"", writer.local_wait_s(), form)
+    if purge:
+        writer.reject_stages("--purge")
     question = f"delete every key that starts with {key}{', with its history' if purge else ''}?"
     if prefix and not yes and not console.confirmed(question):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
     if purge:
-        return _purge(console, key, wait, form, prefix=prefix)
-    answer = kv_requests.post(console, "delete", {"key": key, "prefix": prefix})
-    done = _read_result(console, answer, is_prefix=prefix)
-    count, fields = sum(item.deleted for item in done.responses), msgspec.json.decode(answer.body)
-    return kv_published.finish_write(console, key, wait, form, fields, text=str(count), is_single=True)
+        return _purge(console, key, writer.wait, form, prefix=prefix)
+    result = _submit(writer, {"writes": [{"key": key, "value": None, "prefix": prefix}]}, is_prefix=prefix)
+    count = sum(one.get("deleted", 0) for one in result.fields.get("responses", ()))
+    return writer.finish(key, result, form, text=str(count), is_single=True)
 
 
 def _purge(console: session.Session, key: str, wait: kv_requests.Wait | None, form: str, *, prefix: bool) -> int:

@@ -25,7 +25,7 @@ from tiercast.common import decoding, key_names, key_types, limits, redaction, w
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
-from tiercast_cli.keys import kv_dumps, kv_published, kv_requests
+from tiercast_cli.keys import kv_dumps, kv_published, kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_checks, kv_folder_copy, kv_schemas
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
@@ -123,9 +123,9 @@ def _read_with_folders(console: session.Session, prefix: str) -> tuple[list[key_
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
 @click.option("--dry-run", is_flag=True, help="Show what would be written without writing anything.")
 @options.yes
-@kv_published.wait_options
+@kv_writes.write_options
 @options.system
-def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | None) -> int:
+def import_(source: str, *, dry_run: bool, yes: bool, writer: kv_writes.Writer) -> int:
     """Write the keys from an export of Tiercast, etcd or Consul.
 
     FILE is the output of `tiercast kv export`, `etcdctl get --prefix -w json` or `consul kv export`. The format is
@@ -134,7 +134,7 @@ def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | N
 
     The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
     changed. Outbox entries and reported keys are skipped, because only their servers write them. The schema and the
-    sections of an owned folder replace the stored ones. The command waits for servers and programs as `kv apply` does.
+    sections of an owned folder replace the stored ones. Stages and waiting work as for `kv apply`.
     """
     console = session.current()
     dump = _read(console.stdin) if source == "-" else _read_file(source)
@@ -167,14 +167,19 @@ def import_(source: str, *, dry_run: bool, yes: bool, wait: kv_requests.Wait | N
     if (changed or any(one.stored for one in folders)) and not yes and not console.confirmed(question):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
-    ordinary = [one for one in (*fresh, *changed) if one.key not in last]
-    followed = _write_all(console, ordinary, held, usage.txn_conditions, retyping)
-    summary = [f"{key_lines.describe_count(len(different), len(folders))} written"]
+    rest = [one for one in (*fresh, *changed) if one.key not in last]
+    followed, result = _write_all(rest, held, usage.txn_conditions, retyping, writer)
+    if result.code:
+        return result.code
+    summary = [
+        f"{key_lines.describe_count(len(different), len(folders))} {'submitted' if result.is_running else 'written'}"
+    ]
     if skipped := dump.skipped + len(dump.values) - len(pairs) - len(markers):
         summary.append(f"{skipped} skipped")
     if dump.warnings:
         summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
     console.message(", ".join(summary))
+    wait = writer.wait
     prefixes = _group_by_folder([*pairs, *followed] if wait is not None and wait.is_explicit else followed)
     codes = [kv_published.finish_write(console, one, wait, "plain", {"revision": None}) for one in prefixes]
     return next(filter(None, codes), code)
@@ -388,45 +393,47 @@ def _read_stored(console: session.Session, values: Mapping[bytes, bytes], at_onc
 
 
 def _write_all(
-    console: session.Session,
     pairs: Sequence[ImportEntry],
     folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
     at_once: int,
     retyping: list[_Write],
-) -> list[bytes]:
+    writer: kv_writes.Writer,
+) -> tuple[list[bytes], kv_writes.Result]:
     """Write the keys in batches, and then each folder with its last keys. Return the keys and folders on which servers
-    or programs may depend. If a write fails, say how many keys are known to be written, and raise its error. Raises
-    `ConflictError` if a key has changed since it was compared with the file.
+    or programs may depend, and the last result. If a write fails or goes back, say how many keys are known to be
+    written, and stop. Raises `ConflictError` if a key has changed since it was compared with the file.
     """
-    followed = [folder.plan.prefix.encode() for folder, _ in folders]
+    console, followed = writer.console, [folder.plan.prefix.encode() for folder, _ in folders]
     total = len(pairs) + sum(len(keys) for _, keys in folders)
-    written, values = 0, {pair.key: pair.value for pair in pairs}
+    written, values, result = 0, {pair.key: pair.value for pair in pairs}, kv_writes.Result({})
     try:
         while retyping and (not pairs or len(retyping) > at_once or sum(map(len, values.values())) > TYPED_BYTES):
-            _write(console, (), retyping[:at_once])
+            if (result := _write((), retyping[:at_once], writer)).code:
+                return followed, result
             retyping = retyping[at_once:]
         for batch in kv_requests.batches(values, values, at_once):
             console.transient(f"{written:,} of {wording.count(total, 'key')} written")
-            if (
-                _write(console, pairs[written : written + len(batch)], () if written else retyping).is_followed
-                is not False
-            ):
+            if (result := _write(pairs[written : written + len(batch)], () if written else retyping, writer)).code:
+                return followed, result
+            if result.fields.get("is_followed") is not False:
                 followed += batch
             written += len(batch)
         for folder, keys in folders:
-            kv_folder_copy.write(console, folder, keys)
+            if (result := kv_folder_copy.write(console, folder, keys, writer)).code:
+                return followed, result
             written += len(keys)
-    except (errors.TiercastError, KeyboardInterrupt):
-        console.message(f"the import stopped after writing {written} of {printing.count(total, 'key')}")
-        raise
-    return followed
+    finally:
+        if written < total:
+            console.message(f"the import stopped after writing {written} of {printing.count(total, 'key')}")
+    return followed, result
 
 
-def _write(console: session.Session, batch: Sequence[ImportEntry], retyping: Sequence[_Write]) -> api_kv.Done:
-    done = kv_requests.write_if_unchanged(console, [*((pair.key, pair.found, pair.value) for pair in batch), *retyping])
-    if not done.succeeded:
+def _write(batch: Sequence[ImportEntry], retyping: Sequence[_Write], writer: kv_writes.Writer) -> kv_writes.Result:
+    given = (*((pair.key, pair.found, pair.value) for pair in batch), *retyping)
+    writes = [{"key": key, "value": value, "revision": revision} for key, revision, value in given]
+    if (result := writer.write({"writes": writes, "encoding": "base64"})) is None:
         raise errors.ConflictError(
             "another client changed a key during the import",
             hint="run the import again; keys that were already written are skipped",
         )
-    return done
+    return result

@@ -9,12 +9,12 @@ import click
 import msgspec
 
 from tiercast import errors
-from tiercast.api import kv
+from tiercast.api import kv, staged_changes
 from tiercast.common import durations, key_names, limits, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_listing, kv_published, kv_requests
+from tiercast_cli.keys import kv_listing, kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_changes, kv_rewind, kv_schemas, kv_sites, kv_stages
 
 RECENT = 100  # changes of a prefix, unless --limit is given
@@ -35,7 +35,7 @@ _NOTES = {"delete": "(deleted)", "expire": "(expired)", "gap": "(changes may be 
 def history(key: str, limit: int, form: str, *, prefix: bool, site: str | None = None) -> int:
     """Show who has changed a key, and its earlier values.
 
-    A key has a history if its folder has a schema of its own, or after `tiercast kv configure PREFIX --history`. The
+    A folder has a history from its first `kv apply` or staged change, or after `kv configure PREFIX --history`. The
     newest change comes first. If a single key has no history, or no part of the prefix has one, the exit code is 1.
     """
     console = session.current()
@@ -49,10 +49,10 @@ def history(key: str, limit: int, form: str, *, prefix: bool, site: str | None =
         head = ("REVISION", "TIME", "ACCOUNT", *(("KEY",) if prefix else ()), "VALUE", *(("SECTION",) if site else ()))
         schemas = kv_schemas.read(console, key)
         console.say_coloured(printing.table(head, [_row(entry, schemas, with_key=prefix) for entry in found.entries]))
-        for one in (one for one in schemas.stored if (prefix or site) and one.staged):
-            last = kv_stages.read_if_allowed(console, one.prefix)
-            for line in () if last is None else kv_stages.describe_history(last):
-                console.message(line)
+        folders = {key_names.absolute(key), *(one.prefix for one in schemas.stored if one.staged)}
+        staged = (kv_stages.find_last(console, one).change for one in sorted(folders) if prefix or site)
+        for last in {one.id: one for one in staged if one is not None}.values():
+            console.message("\n".join(kv_stages.describe_history(last)))
     if found.next:
         console.message(f"there are more than {printing.count(limit, 'change')}; raise --limit to see older ones")
     may_undo = prefix and not site and console.terminal and form == "table"
@@ -107,57 +107,120 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
 
     For a deleted key, the command restores the last value. With --prefix or a time, it shows the difference, asks for
     confirmation, and writes one transaction. If somebody changes a key in the meantime, nothing is written and the exit
-    code is 4. --prefix also restores the schema and the sections of an owned folder. Waiting, --stages and
-    --auto-revert work as for `kv apply`.
+    code is 4. --prefix also restores the schema and the sections of an owned folder. Stages and waiting work as for
+    `kv apply`.
+
+    If the last change of the key has gone back by itself, the command writes nothing without --to, and succeeds.
     """
     console, review = session.current(), kv_changes.Review(**fields)
     target = {} if to is None else kv_rewind.parse_target(to, console.clock.wall())
-    if review.is_staged and not prefix:
-        raise errors.UsageError("--stages and --auto-revert require --prefix")
+    if if_revision is not None:
+        review.writer.reject_stages("--if-revision")
     if not prefix and "time_ms" not in target:
-        return _revert_key(console, key, target.get("revision"), if_revision, review)
+        while (code := _revert_key(console, key, target.get("revision"), if_revision, review)) is None:
+            pass
+        return code
     key_names.reject_empty_prefix(key)
     if not target:
+        if _report_return(console, kv_stages.find_last(console, key), review.form):
+            return exits.Exit.OK
         raise errors.UsageError("--prefix requires --to", hint=f"run `tiercast kv history {_quote(key)} --prefix`")
     if if_revision is not None:
         raise errors.UsageError("--if-revision cannot be used with --prefix or a time")
     return kv_rewind.rewind(console, key, target, review, prefix=prefix)
 
 
+def _report_return(console: session.Session, last: staged_changes.Found, form: str) -> bool:
+    """Say so if the last change has gone back. A revert would then restore its values, or undo a good change."""
+    if last.change is None or not last.has_gone_back:
+        return False
+    cause = wording.escape_line_breaks(last.change.cause)
+    console.message(
+        f"nothing was written, because the last change, by {last.change.author}, has already gone back: {cause}"
+    )
+    console.message("  hint: to restore another value, give its revision with --to")
+    printing.print_structured(console, form, msgspec.json.encode({"revision": None, "staged": last.change}))
+    return True
+
+
 def _revert_key(
     console: session.Session, key: str, to: int | None, if_revision: int | None, review: kv_changes.Review
-) -> int:
+) -> int | None:
+    """Return the exit code, or None if the command has waited for another change, and must begin again."""
     found = key_requests.read_history_blocking(console.client(), key, limits.KV_HISTORY_ENTRIES, prefix=False)
+    writer, last = review.writer, staged_changes.Found()
+    if to is None:  # after the history, whose revision then guards against a change that goes back in between
+        last = kv_stages.find_last(console, key, key=not key.endswith("/"))
+    if _report_return(console, last, review.form):
+        return exits.Exit.OK
+    if last.change and last.change.state == staged_changes.RUNNING and not (review.dry_run or writer.urgent):
+        writer.await_end(last.change)
+        return None
+    return _restore(console, key, found, to, if_revision, review)
+
+
+def _restore(
+    console: session.Session,
+    key: str,
+    found: kv.History,
+    to: int | None,
+    if_revision: int | None,
+    review: kv_changes.Review,
+) -> int:
     if not found.entries:
         raise key_requests.no_history_error(key, found)
     if if_revision not in {None, found.entries[0].revision}:
         raise _changed_error(key)
     target = _previous_value(key, found) if to is None else _value_at(key, found.entries, to)
-    newest = found.entries[0]
+    newest, name = found.entries[0], key_requests.key_bytes(target)
     is_same = bool(found.mod_revision) and newest.type == "put" and newest.data == target.data
+    lease = _choose_lease(key, found, target)
     if review.dry_run:
         plan = kv_changes.Plan(key_names.absolute(key), kv_schemas.read(console, key))
-        stored = kv_changes.read_keys(console, key, prefix=False).items.get(key_requests.key_bytes(target))
-        plan.changes += [] if is_same else [kv_changes.KeyChange(key_requests.key_bytes(target), stored, target.data)]
+        stored = kv_changes.read_keys(console, key, prefix=False).items.get(name)
+        plan.changes += [] if is_same else [kv_changes.KeyChange(name, stored, target.data)]
         return kv_changes.review_and_write(console, plan, lambda: plan, review)
-    lease = newest.lease if target.lease and found.mod_revision else 0
-    name = key_requests.to_base64(key_requests.key_bytes(target))
-    content = {
-        "compare": [{"key": name, "target": "mod", "number": found.mod_revision}],
-        "success": [{"op": "put", "key": name, "value": key_requests.to_base64(target.data), "lease": lease}],
-        "encoding": "base64",
-    }
-    answer = kv_requests.post(console, "txn", content)
-    if not answer.as_(kv.Done).succeeded:
+    if lease or if_revision is not None:
+        result = _put_at_once(console, found.mod_revision, target, lease)
+    else:
+        result = review.writer.write(
+            {"writes": [{"key": name, "value": target.data, "revision": found.mod_revision}], "encoding": "base64"}
+        )
+    if result is None:
         raise _changed_error(key)
-    console.message(f"restored the value of revision {target.revision}")
+    if not (result.code or result.is_running):
+        console.message(f"restored the value of revision {target.revision}")
     if is_same:
         _warn_of_same_value(console, key, found.entries)
     code = exits.Exit.CHANGES if review.detailed_exitcode and not is_same else exits.Exit.OK
-    if target.lease and not lease:
-        console.message("warning: that value had a TTL or a lease, but the key now does not expire")
-    fields = msgspec.json.decode(answer.body)
-    return kv_published.finish_write(console, key, review.wait, review.form, fields, is_single=True) or code
+    return review.writer.finish(key, result, review.form, is_single=True) or code
+
+
+def _choose_lease(key: str, found: kv.History, target: kv.HistoryEntry) -> int:
+    """A value that expired keeps the key's present lease. Raises `RefusedError` if the key has none."""
+    if not target.lease:
+        return 0
+    if found.mod_revision and found.entries[0].lease:
+        return found.entries[0].lease
+    raise errors.RefusedError(
+        f"nothing was reverted, because the value of revision {target.revision} had a TTL or a lease, and would now "
+        "never expire",
+        hint=f"write it again with `tiercast kv put`, with --ttl if it should expire; or choose another value from "
+        f"`tiercast kv history {_quote(key)}`, and give its revision with --to",
+    )
+
+
+def _put_at_once(
+    console: session.Session, revision: int, target: kv.HistoryEntry, lease: int
+) -> kv_writes.Result | None:
+    name = key_requests.key_bytes(target)
+    content = {
+        "compare": [{"key": name, "target": "mod", "number": revision}],
+        "success": [{"op": "put", "key": name, "value": target.data, "lease": lease}],
+        "encoding": "base64",
+    }
+    fields = msgspec.json.decode(kv_requests.post(console, "txn", content).body)
+    return kv_writes.Result(fields) if fields.get("succeeded", True) else None
 
 
 def _warn_of_same_value(console: session.Session, key: str, entries: Sequence[kv.HistoryEntry]) -> None:

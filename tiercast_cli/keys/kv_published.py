@@ -68,7 +68,8 @@ def wait_options(command: Callable[..., int]) -> Callable[..., int]:
     @click.option(
         "--timeout",
         type=options.Duration(),
-        help="Stop waiting after this time [default: 60s, and longer while programs restart].",
+        help="Stop waiting after this time, which for a staged change begins when it should have ended [default: 60s, "
+        "and longer while programs restart or a change is staged].",
     )
     @click.option(
         "--min-programs",
@@ -87,13 +88,6 @@ def wait_options(command: Callable[..., int]) -> Callable[..., int]:
         return command(wait=None if waits is False else wait, **arguments)
 
     return wrapped
-
-
-def local_wait_s(wait: kv_requests.Wait | None) -> float | None:
-    """Return how long a write with `--local` waits for the coordinator. It must work offline, so only on request."""
-    if wait is not None and wait.min_programs:
-        raise errors.UsageError("--min-programs cannot be used with --local")
-    return wait.timeout_s if wait is not None and (wait.is_explicit or not wait.has_default_timeout) else None
 
 
 def finish_write(  # noqa: PLR0913 every command that writes ends here
@@ -121,8 +115,8 @@ def finish_write(  # noqa: PLR0913 every command that writes ends here
             return kv_readers.await_programs(console, prefix, wait, form, fields)
         if "is_followed" not in fields:
             console.message(
-                "note: not waiting for programs, because the coordinator has just started or is of an older release, "
-                "and cannot say whether there are any; --wait waits anyway"
+                "note: not waiting for programs, because the coordinator has just started, and cannot say whether "
+                "there are any; --wait waits anyway"
             )
     printing.print_structured(console, form, msgspec.json.encode(fields))
     return exits.Exit.OK

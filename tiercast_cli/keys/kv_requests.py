@@ -3,7 +3,7 @@
 import functools
 import os
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, TypeVar
 
 from tiercast import errors
@@ -26,8 +26,6 @@ class Wait(NamedTuple):
     min_programs: int = 0
     site: str = ""
     """Wait only for the programs at this site."""
-    remedy: str = ""
-    """How to undo a write at that site, where a rewind of the folder would also undo the changes of other sites."""
 
 
 def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
@@ -58,35 +56,13 @@ def batches(keys: Iterable[bytes], values: Mapping[bytes, bytes], count: int) ->
         yield batch
 
 
-def write_if_unchanged(
-    console: session.Session, writes: Sequence[tuple[bytes, int, bytes | None]], **fields: object
-) -> api_kv.Done:
-    """Run one transaction. Each write has a key, the revision that the key must still have, and the new value or None
-    for a deletion. Those `fields` that are not None are added to the request. The markers of types come last, and
-    have a condition only as far as there is room.
-    """
-    compare = [{"key": key, "target": "mod", "number": revision} for key, revision, _value in writes]
-    del compare[max(limits.KV_TXN_CONDITIONS, sum(not key_names.is_type_marker(key) for key, _, _ in writes)) :]
-    success = [
-        {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
-        for key, _revision, value in writes
-    ]
-    request = {"compare": compare, "success": success, "encoding": "base64", **fields}
-    answer = post(console, "txn", {name: value for name, value in request.items() if value is not None})
-    return answer.as_(api_kv.Done)
-
-
 def format_revert(console: session.Session, key: str, words: str) -> str:
-    return format_command(console, "revert", key, words)
-
-
-def format_command(console: session.Session, verb: str, key: str, words: str) -> str:
-    """Return a `kv` command for the same system as the running command."""
+    """Return a `kv revert` for the same system as the running command."""
     system = {"--server": console.server, "--context": console.context}
     words += "".join(f" {option} {shlex.quote(value)}" for option, value in system.items() if value)
     relative = key.removeprefix(key_names.ROOT)
     name = key_names.absolute(key) if relative[:1] in {"", "/", "-"} else relative
-    return f"tiercast kv {verb} {shlex.quote(wording.escape_line_breaks(name))} {words}"
+    return f"tiercast kv revert {shlex.quote(wording.escape_line_breaks(name))} {words}"
 
 
 def watch_changes(

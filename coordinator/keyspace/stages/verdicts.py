@@ -25,6 +25,7 @@ from coordinator.keyspace.stages import baselines, observations, record
 from tiercast.api import readers, staged_changes
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
+from tiercast_core.settings import turn_progress
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
 SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
@@ -147,7 +148,8 @@ class StageEvaluator:
             own = [one for one, status in awaited.items() if status is worst]
             text = worst.value.format(_list(own, programs))
             if not is_late or worst is Status.ACCEPTED:
-                return Verdict(Kind.WAIT, text)
+                turns = turn_progress.describe([one for own in programs.values() for one in own])
+                return Verdict(Kind.WAIT, f"{text} ({turns})" if turns else text)
             reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
         return self._conclude(statuses, programs, seen, now, is_late=is_late)

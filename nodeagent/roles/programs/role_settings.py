@@ -404,6 +404,13 @@ class RoleSettings:
         if self._is_finished or latest is None:
             return msgspec.structs.replace(ack, closed=self._is_finished)
         used = None if fallback.in_use is None else fallback.in_use.snapshot
+        if (
+            used is None
+            and fallback.rejection
+            and fallback.running is not None
+            and fallback.running is not fallback.newest
+        ):
+            used = fallback.running.snapshot  # the program is starting with earlier values
         if used is not None and used.keys != latest.keys and used.revision >= latest.revision:
             used = None  # a restore has renumbered the store since the values were saved
         reason = self._invalid or fallback.rejection or self._turns.rejection

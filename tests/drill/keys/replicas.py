@@ -69,10 +69,10 @@ class Drill:
         try:
             self._start()
             client.start()
-            self._take_good_values("a change", "--wait")
+            self._take_good_values("a change")
             self._rotate_password()
-            self._take_wrong_values("exits", "--auto-revert", "--stage-time", "5s")
-            self._take_wrong_values("hangs", "--wait")
+            self._take_wrong_values("exits")
+            self._take_wrong_values("hangs", "--urgent")
             self._take_good_values("a failover", fault=lambda: faults.kill("mic", self.system, self.rng))
             self._take_wrong_values("exits-in-failover", fault=lambda: faults.cut_power(self.system, self.rng))
             self._take_good_values("a branch without its line", fault=self._cut_line)
@@ -107,7 +107,7 @@ class Drill:
         system.document.write_text(json.dumps(document), encoding="utf-8")
         system.run("apply", str(system.document), "--yes", "--wait", "none")
         self._await_mode("pods", "roles")
-        self._deployer.retry(*self._prepare("good"), "--wait", "--min-programs", "6")
+        self._deployer.retry(*self._prepare("good"), "--min-programs", "6")
 
     def _send_requests(self, over):
         """A replica counts as down together with another one only if it is down before and after that one."""
@@ -131,7 +131,7 @@ class Drill:
         """With a fault, wait for the programs only after it has hit the first turns."""
         words = self._prepare(mode)
         if fault is not None:
-            self._deployer.retry(*words)
+            self._deployer.retry(*words, "--urgent", "--no-wait")
             self.system.wait(lambda: all(self._find_tried(name, mode) for name in self._sets), "the first turns")
             fault()
             options = ("--wait",)
@@ -151,7 +151,7 @@ class Drill:
         good, ran = self._mode, self._apply(mode, options, fault, FAILED)
         if "rejected by" not in ran.stdout + ran.stderr:
             self.violations.append(f"no replica is named for a value that {mode}: {ran}")
-        self._deployer.retry(*self._prepare(good), "--wait")
+        self._deployer.retry(*self._prepare(good))
         self._await_mode("pods", "roles")
         for name in self._sets:
             if len(tried := self._find_tried(name, mode)) > 1:

@@ -21,6 +21,11 @@ class Folder:
     def __init__(self, system):
         self._system, self._team = system, team.Team(system, "applier", f"schema:{PREFIX}")
 
+    @property
+    def _after_a_fault(self):
+        """Each write would otherwise wait 30 s for the list of programs."""
+        return self._team.offered("--urgent", "--no-wait")
+
     def apply(self, stamp):
         """Apply a file that changes one key and replaces another, with a schema that only fits this file. Return the
         folder as `kv get` has it.
@@ -34,7 +39,7 @@ class Folder:
         violations = [] if len(revisions) == 1 else [f"`kv apply` has written at the revisions {revisions}"]
         if self._system.has_owned_folders:
             violations += self._compete()
-        self._team.retry("revert", PREFIX, "--prefix", "--to", str(before["revision"]), "--yes")
+        self._team.retry("revert", PREFIX, "--prefix", "--to", str(before["revision"]), "--yes", *self._after_a_fault)
         if (actual := _values(self._read())) != _values(before):
             violations.append(f"`kv revert` has left {actual} instead of {_values(before)}")
         if self._system.has_owned_folders:
@@ -59,7 +64,8 @@ class Folder:
         text = {"type": "string"}
         database = {"type": "object", "properties": {"name": {"enum": list(allowed)}}}
         schema = {"type": "object", "properties": {"same": text, "db": database, **dict.fromkeys(allowed, text)}}
-        return self._team.prepare_apply(stamp, PREFIX, f"same: on\ndb:\n  name: {stamp}\n{stamp}: 1.10\n", schema)
+        words = self._team.prepare_apply(stamp, PREFIX, f"same: on\ndb:\n  name: {stamp}\n{stamp}: 1.10\n", schema)
+        return (*words, *self._after_a_fault)
 
     def _read(self):
         return json.loads(self._team.retry("get", PREFIX, "--prefix", "-o", "json").stdout)

@@ -134,7 +134,7 @@ class Readers:
 
         def repeat():
             while not over.is_set():
-                self._apply_and_wait()
+                self._apply_and_wait(*self._team.offered("--urgent"))  # a stage would outlast the fault
                 over.wait(PAUSE_S)
 
         with futures.ThreadPoolExecutor(1) as pool:
@@ -168,9 +168,9 @@ class Readers:
         wrong += checks.false_successes(self._stamps, self.successes, [one for one in uses if one[0] != "local"])
         return self._violations + wrong
 
-    def _apply_and_wait(self):
+    def _apply_and_wait(self, *options):
         stamp = f"awaited{len(self._stamps)}"
-        ran = self._team.kv(*self._prepare(stamp, PORT), "--wait")
+        ran = self._team.kv(*self._prepare(stamp, PORT), "--wait", *options)
         if not ran.returncode:
             self.successes.append((stamp, time.time(), ran.stdout + ran.stderr))  # noqa: TID251 the clock of `date`
         elif "rejected by" in ran.stdout:
@@ -183,7 +183,8 @@ class Readers:
         fields = {name: {"type": "string"} for name in ("stamp", "copy", "port")}
         fields |= {"release": {"enum": [stamp]}, "password": {"type": "string", "writeOnly": True}}
         text = f"stamp: {stamp}\ncopy: {stamp}\nport: {port}\nrelease: {stamp}\n"
-        return self._team.prepare_apply("live", PREFIX, text, {"properties": fields, "required": list(fields)})
+        words = self._team.prepare_apply("live", PREFIX, text, {"properties": fields, "required": list(fields)})
+        return (*words, *self._team.offered("--overwrite"))  # the administrator writes a typo, which the team undoes
 
     def _rotate_password(self):
         self._passwords.append(uuid.uuid4().hex)

@@ -32,10 +32,12 @@ class Team:
         return subprocess.run(command, timeout=self._system.within_s, check=False, **options)
 
     @functools.cached_property
-    def _opt_outs(self):
-        """The administrator writes wrong values into the team's folders, which the team's next apply undoes."""
-        offered = self.kv("apply", "--help").stdout
-        return tuple(option for option in ("--no-wait", "--overwrite") if option in offered)
+    def _help(self):
+        return self._system.world.run("kv", "apply", "--help").out
+
+    def offered(self, *options):
+        """Return those options of `kv apply` that the release under test has."""
+        return tuple(option for option in options if option in self._help)
 
     def retry(self, *words, codes=(0,)):
         """Repeat a subcommand of `kv` until it exits with one of the codes."""
@@ -49,11 +51,9 @@ class Team:
         return runs[-1]
 
     def prepare_apply(self, name, prefix, text, schema):
-        """Save a settings file and its schema under a name, and return the words that apply them. The command waits
-        only if `--wait` follows.
-        """
+        """Save a settings file and its schema under a name, and return the words that apply them."""
         file, schema_file = (self._system.world.root / f"{name}.{kind}" for kind in ("yaml", "schema.json"))
         file.write_text(text, encoding="utf-8")
         schema_file.write_text(json.dumps(schema), encoding="utf-8")
         options = ("--schema", str(schema_file)) if self._system.has_owned_folders else ()
-        return ("apply", str(file), prefix, *options, "--prune", "--yes", *self._opt_outs)
+        return ("apply", str(file), prefix, *options, "--prune", "--yes")

@@ -343,11 +343,11 @@ def test_nginx_rejects_a_wrong_value_by_name_and_the_change_goes_back(world, tmp
     with world.client.lock("flags/web/deploy"), watching(tmp_path, template, *options, "--", "cp", "out", "loaded"):
         assert apply_port(world, tmp_path, "8091", "--min-programs", "1").code == 0
         assert ":8091;" in (tmp_path / "loaded").read_text()
-        rejected = apply_port(world, tmp_path, "80 oops", "--wait")
+        rejected = apply_port(world, tmp_path, "80 oops", "--urgent", "--wait")
         assert (rejected.code, "oops" in (tmp_path / "messages").read_text()) == (5, True)
         assert re.search(r"rejected by out on .*: the check of out exited with code 1\n", rejected.out)
         assert apply_port(world, tmp_path, "8092").code == 0
-        assert apply_port(world, tmp_path, "80 oops", "--auto-revert").code == 5
+        assert apply_port(world, tmp_path, "80 oops").code == 5
         assert succeed(world, "kv", "get", "flags/web/port").strip() == "8092"
         assert apply_port(world, tmp_path, "8092", "--wait", "--min-programs", "1").code == 0
 
@@ -364,7 +364,7 @@ def test_a_watch_tells_a_stopped_daemon_from_a_wrong_value_without_an_option(wor
         assert (wrong.code, "rejected by out" in wrong.stderr) == (5, True), wrong
         assert (put("third").code, (tmp_path / "loaded").read_text()) == (0, "third")
         (tmp_path / "stopped").touch()
-        stopped = put("fourth", "--timeout", "5s")
+        stopped = put("fourth", "--urgent", "--timeout", "5s")
         assert (stopped.code, "fails with the previous values too" in stopped.stderr) == (6, True), stopped
         (tmp_path / "stopped").unlink()
         assert (put("fourth").code, (tmp_path / "loaded").read_text()) == (0, "fourth")

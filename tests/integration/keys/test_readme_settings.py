@@ -15,8 +15,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.system]
 
 
 def mask(text):
-    """Replace what differs between runs: the host, the process and the revisions."""
-    return re.sub(r" on \S+ \(pid \d+\)|(?<=revision )\d+", "", text)
+    """Replace what differs between runs: the host, the account and the revisions."""
+    return re.sub(r" on \S+ \(account \w+\)|(?<=revision )\d+", "", text)
 
 
 def environment():

@@ -110,6 +110,6 @@ def test_a_wrong_value_stops_at_the_pilot_and_a_good_one_reaches_everybody(store
         assert (ran.code, readers_of(world, "usb2")) == (0, {"client", *branches}), ran
 
         world.cut_power(list(branches))
-        ran = apply(world, "usb9", "--auto-revert")
+        ran = apply(world, "usb9")
         assert (ran.code, "(account admin): the printer does not exist" in ran.out) == (5, True), ran
         assert world.run("kv", "get", "till/printer").out == "usb2\n"

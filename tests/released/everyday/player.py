@@ -72,8 +72,8 @@ class Player:
         self._service: subprocess.Popen[str] | None = None
         self._revisions: list[int] = []
         self._keys: dict[str, str] = {}
-        self._no_wait = ("--no-wait",) if "--no-wait" in running.do("kv", "put", "--help").out else ()
-        """The upgrade step for scripts that rely on a write that does not wait. A later `--wait` overrides it."""
+        self._no_wait = ("--urgent", "--no-wait") if "--urgent" in running.do("kv", "put", "--help").out else ()
+        """The upgrade step for scripts that rely on an immediate write. A later `--wait` still waits."""
         self._directory.mkdir()
         shutil.copyfile(PROGRAM, self._directory / PROGRAM.name)
         for name, script in SCRIPTS.items():
@@ -104,14 +104,15 @@ class Player:
     # --- steps --------------------------------------------------------------------------------------------------------
 
     def command(self, *words: str, given: str = "") -> dict[str, Any]:
-        ran = self._system.run(*words[:2], *self._no_wait, *words[2:], "-o", "json", given=given)
+        opt_outs = () if "--auto-revert" in words else self._no_wait
+        ran = self._system.run(*words[:2], *opt_outs, *words[2:], "-o", "json", given=given)
         if "no such option" in ran.stderr.lower():  # both versions would agree on that
             raise system.WrongError(str(ran))
         return {"exit": ran.code, "json": _stabilise(json.loads(ran.out or "null"))}
 
     def change_secret(self, *words: str, given: str = "") -> None:
         """A key changes too, because the programs would otherwise take up to 25 s to notice."""
-        self._system.do(*words, *(self._no_wait if words[1] == "put" else ()), given=given)
+        self._system.do(*words, *(self._no_wait[1:] if words[1] == "put" else ()), given=given)
         self._system.do("kv", "put", f"{self._folder}rotations", len(self._revisions), *self._no_wait)
 
     def start_program(self, model: str, *flags: str) -> dict[str, Any]:

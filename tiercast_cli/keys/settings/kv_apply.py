@@ -52,7 +52,7 @@ class _Input(NamedTuple):
     epilog=options.examples(
         "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune",
         "tiercast kv apply base.yaml till/ --sites sites.yaml --prune --dry-run --detailed-exitcode",
-        "tiercast kv apply base.yaml till/ --yes --stages label:ring=pilot,10%,rest --stage-time 2m",
+        "tiercast kv apply base.yaml till/ --yes --stages label:ring=pilot,10%,rest --save-stages",
     )
 )
 @click.argument("source", metavar="FILE...", nargs=-1, type=click.Path())
@@ -78,6 +78,12 @@ class _Input(NamedTuple):
     is_flag=True,
     help="Allow the files to undo the changes of other accounts. --yes does not confirm that.",
 )
+@click.option(
+    "--save-stages",
+    is_flag=True,
+    help="Make --stages and --stage-time the defaults for every change of the folder, or remove those if neither is "
+    "given. This needs the right to change the folder's schema.",
+)
 @kv_changes.review_options
 def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, `sites` and the fields of `Review`
     """Make the keys in the folder PREFIX match YAML, JSON, TOML, .env or .properties files.
@@ -86,11 +92,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     sections and the schema in one transaction. If the difference has changed in the meantime, nothing is written and
     the exit code is 4. To get a first FILE, run `tiercast kv export PREFIX -o yaml`.
 
-    The command then waits until every reachable server has stored the keys, and the programs that report on them have
-    answered. The exit code is 5 if a program rejects the settings, and 6 after the timeout.
-
-    With --stages or --auto-revert, the coordinator drives the change, and the command follows it. The exit code is 5
-    if the change is rejected or goes back, 6 if it goes back after a timeout, and 11 if another write supersedes it.
+    If programs read the changed values, one site or replica tries them first, and the change goes back if a program
+    fails. The command returns when the reachable servers and programs have the settings. The exit code is 5 if a
+    program rejects them, 6 after a timeout, and 11 if another write ends the change.
     """
     console, schema, site_files = session.current(), given.pop("schema"), given.pop("sites", ())
     _check_arguments(console, source, prefix, schema, no_schema=no_schema)
@@ -121,7 +125,6 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
         raise kv_checks.SchemaError(error.message, hint=f"{error.hint}; {_USE_TAGS}") from None
     if text and plan.schemas.change:
         plan.notes += [f"note: {note}" for note in preparation.prepare(msgspec.json.decode(text)).notes]
-    kv_overwrites.add_to_plan(console, plan)
     return kv_changes.review_and_write(console, plan, make_plan, kv_changes.Review(**given))
 
 
@@ -210,6 +213,18 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         kv_types.add_to_plan(
             stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
         )
+    return _add_context(console, plan, stored, usage)
+
+
+def _add_context(
+    console: session.Session, plan: kv_changes.Plan, stored: kv_changes.Stored, usage: kv.Usage
+) -> kv_changes.Plan:
+    """Add what a complete plan means for the folder's history and for the changes of others."""
+    folder = plan.prefix
+    plan.guard = plan.guard or kv.FolderGuard(prefix=folder, revision=stored.revision, count=0, lenient=True)
+    plan.starts_history = usage.decides_stages and not folder.startswith(usage.history_prefixes)
+    plan.last_change = kv_changes.find_last_change(console, folder) if plan.is_empty else None
+    kv_overwrites.add_to_plan(console, plan)
     return plan
 
 

@@ -1,4 +1,4 @@
-"""Shows a set of changes to keys, asks for confirmation, and writes them in one transaction.
+"""Shows a set of changes to keys, asks for confirmation, and submits them as one change.
 
 Invariant: either all changes are written at one revision, or none. Each change requires that its key is still as shown.
 If the result depends on the folder's other keys, a guard requires that no other such command has changed them.
@@ -6,11 +6,10 @@ If the result depends on the folder's other keys, a guard requires that no other
 
 import collections
 import dataclasses
-import functools
 import itertools
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import click
 import msgspec
@@ -21,9 +20,9 @@ from tiercast.common import backoff, key_names, limits, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys import kv_writes
 from tiercast_cli.keys.settings import kv_checks, kv_schemas, kv_stages, site_text
-from tiercast_core.document import rollout_settings, upward_keys
+from tiercast_core.document import upward_keys
 from tiercast_core.document.changes import text_rendering
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.formats import line_diff
@@ -32,7 +31,6 @@ INLINE_CHARACTERS: Final = 100  # a longer value is shown below its key
 ATTEMPTS: Final = 50  # in each round, one of the competing commands succeeds
 STRICT_ATTEMPTS: Final = 2  # after these, a busy key in the folder no longer fails the guard
 _PAUSES_S: Final = (0.02, 0.5)  # the first and the longest
-_T = TypeVar("_T")
 _SIGNS: Final = {"create": "+", "update": "~", "delete": "-"}
 _COLOURS: Final = {"+": "32", "~": "33", "-": "31", "!": "31", "@": "36"}
 
@@ -92,6 +90,10 @@ class Plan:
     """Tells the losses that need no warning."""
     site_section: site_values.Section | None = None
     """If the command is about one site, its section before the change."""
+    starts_history: bool = False
+    """Whether the folder needs a history from now on."""
+    last_change: staged_changes.Change | None = None
+    """For a plan without changes, the last staged change of its keys."""
     retyped: list[str] = dataclasses.field(default_factory=list)
     """Describes the changes of types and of order."""
     hidden: list[KeyChange] = dataclasses.field(default_factory=list)
@@ -127,54 +129,16 @@ class Review:
     dry_run: bool
     detailed_exitcode: bool
     yes: bool
-    wait: kv_requests.Wait | None
-    stages: str | None = None
-    stage_s: float | None = None
-    auto_revert: bool = False
-    require_pilot: bool = False
+    writer: kv_writes.Writer
     overwrite: bool = False
-
-    @property
-    def is_staged(self) -> bool:
-        return self.auto_revert or self.stages is not None
-
-    @property
-    def stage_list(self) -> list[str]:
-        return [] if self.stages is None else [one.strip() for one in self.stages.split(",")]
-
-    def __post_init__(self) -> None:
-        if self.stage_s is not None and not self.is_staged:
-            raise errors.UsageError("--stage-time requires --stages or --auto-revert")
-        rollout_settings.check_stages(self.stage_list)
-        if self.require_pilot and not any(one.startswith(("site:", "label:")) for one in self.stage_list):
-            raise errors.UsageError("--require-pilot requires --stages with a stage site:NAME or label:KEY=VALUE")
+    save_stages: bool = False
 
 
 review_options: Final = options.combine(
     options.dry_run,
     click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are changes."),
     options.yes,
-    kv_published.wait_options,
-    click.option(
-        "--stages",
-        metavar="1,10%,rest",
-        help="In an owned, published folder, give the change to a few sites first, and go back if a program rejects "
-        "it. A stage is a number or a share of the sites, site:NAME, label:KEY=VALUE or rest.",
-    ),
-    click.option(
-        "--require-pilot",
-        is_flag=True,
-        help="Exit with code 4 if no site of a site: or label: stage can try the change, instead of taking another.",
-    ),
-    click.option(
-        "--stage-time",
-        "stage_s",
-        type=options.Duration(),
-        help="Set how long the programs of a stage must stay healthy [default: 30s].",
-    ),
-    click.option(
-        "--auto-revert", is_flag=True, help="In an owned folder, go back if a program rejects the change in that time."
-    ),
+    kv_writes.write_options,
     options.system,
     printing.output_option("plain", "json", "yaml"),
 )
@@ -243,34 +207,72 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
 
 def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
     """Return the command's exit code. Raises `TooLargeError` if the changes do not fit into one transaction, and
-    `ConflictError` if the difference is no longer the one that was shown. `make_plan` plans again after a conflict.
+    `ConflictError` if the difference is no longer the one that was shown. `make_plan` plans again after a conflict, or
+    after the change of another command.
     """
+    while True:
+        try:
+            return _review_once(console, plan, make_plan, review)
+        except _OutdatedPlanError as outdated:
+            console.message("the difference has changed meanwhile")
+            plan = outdated.new_plan
+
+
+class _OutdatedPlanError(Exception):
+    """The command has waited for another change, which has altered the difference."""
+
+    def __init__(self, new_plan: Plan) -> None:
+        self.new_plan = new_plan
+
+
+def _review_once(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
     for note in plan.notes:
         console.message(note)
     _check_size(plan.changes)
-    check_stages(console, plan, review)
+    writer, fields, say = review.writer, _plan_to_json(plan), console.say if review.form == "plain" else console.message
     will_write = not plan.is_empty and not review.dry_run
-    if review.form == "plain":
-        console.say(_format_plan(plan), paint=_colourise)
-    elif will_write and not review.yes:
-        console.message(_format_plan(plan), paint=_colourise)
-    result, stage = _plan_to_json(plan), functools.partial(_stage, console, plan, make_plan, review)
-    if review.is_staged and not plan.is_empty and (review.dry_run or not review.yes):
-        result["staged"] = stage(is_dry_run=True)
+    if review.form == "plain" or (will_write and not review.yes):
+        say(_format_plan(plan), paint=_colourise)
+    if not plan.is_empty and (review.dry_run or not review.yes) and (change := _preview(console, plan, review, say)):
+        fields["staged"] = change
     if not _may_undo(console, plan, review) or (
         will_write and not review.yes and not console.confirmed("write these changes?")
     ):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
-    if will_write and review.is_staged:
-        return _follow(console, plan, stage(is_dry_run=False), review, result) or code
-    if plan.is_empty and (last := settle_stages(console, plan, review)):
-        return _resume(console, plan, last, review, result)
-    if will_write:
-        result |= msgspec.to_builtins(_write(console, plan, make_plan, functools.partial(_commit, console)))
-    wait = None if review.dry_run else review.wait
-    return kv_published.finish_write(console, plan.prefix, wait, review.form, result) or code
+    if plan.is_empty:
+        return _settle(console, plan, make_plan, review, fields)
+    if review.dry_run:
+        printing.print_structured(console, review.form, msgspec.json.encode(fields))
+        return code
+    plan, found = _submit(console, plan, make_plan, writer, save_stages=review.save_stages)
+    result = _follow(console, plan, found, writer, say)
+    fields.pop("staged", None)
+    return writer.finish(plan.prefix, result._replace(fields=fields | result.fields), review.form) or code
+
+
+def _preview(
+    console: session.Session, plan: Plan, review: Review, say: Callable[[str], None]
+) -> staged_changes.Change | None:
+    """Show how a change would be written. An obstacle to the default stages, such as a freeze, fails no dry run."""
+    try:
+        found = review.writer.submit(_to_request(plan), is_dry_run=True)
+    except errors.TiercastError as error:
+        if review.writer.names_stages or not review.dry_run or api_client.code_of(error) != errors.RefusedError.code:
+            raise
+        console.message(f"warning: {error.message}")
+        return None
+    for warning in found.warnings:
+        console.message(f"warning: {warning}")
+    if found.running is not None:
+        console.message(f"note: the change would first wait until the one by {found.running.author} has ended")
+    if found.outcome != staged_changes.STAGED or found.change is None:
+        return None
+    kv_stages.print_stages(console, found.change, say)
+    if found.expected_s:
+        console.message(f"the change would take about {kv_stages.format_estimate(found.expected_s)}")
+    return found.change
 
 
 def _may_undo(console: session.Session, plan: Plan, review: Review) -> bool:
@@ -285,87 +287,69 @@ def _may_undo(console: session.Session, plan: Plan, review: Review) -> bool:
     return review.overwrite or review.dry_run or console.confirmed("overwrite the work of other accounts?")
 
 
-def check_stages(console: session.Session, plan: Plan, review: Review) -> None:
-    """Raise `RefusedError` if the options ask for a staged change that is impossible, and warn of what may surprise."""
-    owner = plan.schemas.find_owner(plan.prefix)
-    if not review.is_staged:
-        if plan.schemas.is_frozen and not plan.is_empty:
-            console.message(
-                "warning: the whole system is frozen; the keys change, but roles with `settings` wait for the thaw"
-            )
-        if owner is not None and owner.staged == staged_changes.RUNNING and not plan.is_empty:
-            text = "is running; in an early stage, this write ends it"
-            if last := kv_stages.read_if_allowed(console, owner.prefix):
-                result = "it continues after this write" if last.is_written else "this write ends it"
-                text = f"has reached stage {last.stage} of {len(last.stages)}; {result}"
-            console.message(f"warning: a staged change of this folder {text}")
-    elif owner is None or (not plan.is_empty and (plan.guard is None or plan.guard.prefix != owner.prefix)):
-        raise errors.RefusedError(
-            f"a staged change needs an owned folder that the token can read, which {format_key(plan.prefix.encode())} "
-            "is not",
-            hint="nothing was written; apply the folder once with --schema, and without --stages and --auto-revert",
-        )
-    elif plan.schemas.change is not None:
-        console.message("warning: if the change goes back, the folder's schema goes back too")
+def find_last_change(console: session.Session, prefix: str) -> staged_changes.Change | None:
+    """Return the last staged change of a folder, or a running one of a parent or a subfolder that changes its keys."""
+    last = kv_stages.find_last(console, prefix, values=True).change
+    is_related = last is not None and (last.prefix == prefix or any(one.key.startswith(prefix) for one in last.values))
+    return last if is_related else None
 
 
-def _stage(
-    console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review, *, is_dry_run: bool
-) -> staged_changes.Change:
-    """Plan or start a staged change, and show its stages unless they were shown for the confirmation."""
-    change = _write(console, plan, make_plan, functools.partial(_submit, console, review, is_dry_run=is_dry_run))
-    if is_dry_run or review.yes:
-        (console.say if review.form == "plain" else console.message)("\n".join(kv_stages.describe_stages(change)))
-        for warning in change.warnings:
-            console.message(f"warning: {warning}")
-    return change
-
-
-def settle_stages(console: session.Session, plan: Plan, review: Review) -> staged_changes.Change | None:
-    """Act on a plan without changes. It withdraws a change in an early stage, which a revert in git could not stop
-    otherwise. Return a change in its last stage, or one whose rejected values are still in the folder, if the command
-    should resume it.
-    """
-    owner = plan.schemas.find_owner(plan.prefix)
-    if owner is None or owner.prefix != plan.prefix or not owner.staged:
-        return None
-    if (last := kv_stages.read(console, owner.prefix)) is None:
-        return None
-    is_running = last.state == staged_changes.RUNNING
-    if is_running and last.is_written and (plan.guard is None or plan.guard.revision >= last.revision):
-        return last if review.is_staged and not review.dry_run else None
-    if last.has_problem and last.state in {staged_changes.REJECTED, staged_changes.STUCK} and review.is_staged:
-        return None if review.dry_run else last
-    if is_running:
-        console.message(f"note: this command ends the staged change by {last.author}, which has other values")
-        if review.dry_run or not (review.yes or console.confirmed("end the staged change?")):
-            return None
-    if is_running or (last.has_problem and not review.dry_run and review.yes):
-        kv_stages.withdraw(console, last)
-    return None
-
-
-def _resume(
-    console: session.Session, plan: Plan, change: staged_changes.Change, review: Review, fields: dict[str, Any]
+def _settle(
+    console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review, fields: dict[str, Any]
 ) -> int:
-    """Repeat the command of a staged change. If the change has failed, that passes only once its programs accept it."""
-    if change.state == staged_changes.RUNNING:
-        return _follow(console, plan, change, review, fields)
-    wait = review.wait or kv_requests.Wait()
-    if not (code := kv_published.finish_write(console, plan.prefix, wait, review.form, fields)):
-        kv_stages.withdraw(console, change)
+    """Act on a plan without changes, and return the exit code. It ends a change that has not reached the folder, which
+    a revert in git could not stop otherwise. It follows a change that has, because that one can still go back.
+    """
+    writer, last, result = review.writer, plan.last_change, kv_writes.Result(fields)
+    is_running = last is not None and last.state == staged_changes.RUNNING
+    if last is not None and is_running and not (last.is_written and _has_seen(plan, last)):
+        console.message(f"note: this command ends the staged change by {last.author}, which has other values")
+        if not review.dry_run and (review.yes or console.confirmed("end the staged change?")):
+            kv_stages.withdraw(console, last)
+        is_running, last = False, None
+    if review.dry_run:
+        printing.print_structured(console, review.form, msgspec.json.encode(fields))
+        return exits.Exit.OK
+    _store_defaults(console, plan, make_plan, review)
+    if last is not None and is_running:
+        say = console.say if review.form == "plain" else console.message
+        followed = writer.follow({}, staged_changes.Found(change=last), say)
+        result = followed._replace(fields=fields | followed.fields)
+    code = writer.finish(plan.prefix, result, review.form)
+    if last is not None and last.has_problem and review.yes:
+        has_stayed = last.state in {staged_changes.REJECTED, staged_changes.STUCK}
+        if not has_stayed or (writer.wait is not None and not code):
+            kv_stages.withdraw(console, last)
     return code
 
 
+def _has_seen(plan: Plan, change: staged_changes.Change) -> bool:
+    return plan.guard is None or plan.guard.revision >= change.revision
+
+
+def _store_defaults(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> None:
+    """Save the stages and start the history for a plan without changes. A token that only reads starts none."""
+    if review.save_stages or plan.starts_history:
+        try:
+            _submit(console, plan, make_plan, review.writer, save_stages=review.save_stages)
+        except errors.TiercastError as error:
+            if review.save_stages or api_client.code_of(error) != errors.NotAllowedError.code:
+                raise
+
+
 def _follow(
-    console: session.Session, plan: Plan, change: staged_changes.Change, review: Review, fields: dict[str, Any]
-) -> int:
-    """Follow a staged change to its end, and return the exit code."""
-    change = kv_stages.follow(console, change, is_plain=review.form == "plain")
-    fields |= {"staged": change, "revision": change.revision or None}
-    if code := kv_stages.exit_code(change):
-        printing.print_structured(console, review.form, msgspec.json.encode(fields))
-    return code or kv_published.finish_write(console, plan.prefix, review.wait, review.form, fields)
+    console: session.Session,
+    plan: Plan,
+    found: staged_changes.Found,
+    writer: kv_writes.Writer,
+    say: Callable[[str], None] | None = None,
+) -> kv_writes.Result:
+    if found.done is not None and plan.schemas.is_frozen:
+        console.message(
+            "warning: the whole system is frozen; the keys change, but roles with `settings` wait for the thaw"
+        )
+    result = writer.follow(_to_request(plan), found, say)
+    return result._replace(fields=result.fields | {"responses": result.fields["responses"][: len(plan.changes)]})
 
 
 def _check_size(changes: Sequence[KeyChange]) -> None:
@@ -381,62 +365,76 @@ def _check_size(changes: Sequence[KeyChange]) -> None:
         )
 
 
-def _commit(console: session.Session, plan: Plan) -> kv.Done | None:
-    writes = [(change.key, change.revision, change.new) for change in plan.writes]
-    done = kv_requests.write_if_unchanged(
-        console, writes, folder=plan.guard, schema=plan.schemas.change, sections=plan.sections_change
-    )
-    return msgspec.structs.replace(done, responses=done.responses[: len(plan.changes)]) if done.succeeded else None
-
-
-def _submit(console: session.Session, review: Review, plan: Plan, *, is_dry_run: bool) -> staged_changes.Change | None:
-    request = {
+def _to_request(plan: Plan) -> dict[str, Any]:
+    return {
         "folder": plan.guard,
         "writes": [{"key": one.key, "value": one.new, "revision": one.revision} for one in plan.writes],
         "encoding": "base64",
         "schema": plan.schemas.change,
-        "sections": plan.sections_change,
-        "stages": review.stage_list,
-        "stage_s": review.stage_s,
-        "require_pilot": review.require_pilot or None,
+        "sections": None if plan.is_empty else plan.sections_change,
+        "keeps_history": plan.starts_history,
     }
-    given = {name: value for name, value in request.items() if value is not None}
-    return kv_stages.submit(console, given, is_dry_run=is_dry_run)
 
 
-def write_latest(console: session.Session, make_plan: Callable[[], Plan]) -> tuple[Plan, kv.Done]:
-    """Write a change that nobody reviews, on top of whatever other clients write. Return the plan that succeeded."""
+def write_latest(
+    console: session.Session, make_plan: Callable[[], Plan], writer: kv_writes.Writer, show: Callable[[Plan], None]
+) -> tuple[Plan, kv_writes.Result]:
+    """Write a change that nobody reviews, on top of whatever other clients write. `show` gets the plan that the
+    coordinator has accepted, before the change is followed.
+    """
+    while True:
+        if not (plan := make_plan()).is_empty:
+            try:
+                plan, found = _submit(console, plan, make_plan, writer, is_reviewed=False)
+            except _OutdatedPlanError:
+                continue
+            show(plan)
+            return plan, _follow(console, plan, found, writer)
+        if (last := find_last_change(console, plan.prefix)) is None or last.state != staged_changes.RUNNING:
+            break
+        if writer.urgent:
+            kv_stages.withdraw(console, last)
+            break
+        writer.await_end(last)
+    assert plan.guard is not None, "an owned folder always has one"
+    show(plan)
+    return plan, kv_writes.Result(msgspec.to_builtins(kv.Done(revision=plan.guard.revision)))
 
-    def send(plan: Plan) -> tuple[Plan, kv.Done] | None:
-        assert plan.guard is not None, "an owned folder always has one"
-        done = kv.Done(revision=plan.guard.revision) if plan.is_empty else _commit(console, plan)
-        return None if done is None else (plan, done)
 
-    return _write(console, make_plan(), make_plan, send, is_reviewed=False)
-
-
-def _write(
+def _submit(
     console: session.Session,
     shown: Plan,
     make_plan: Callable[[], Plan],
-    send: Callable[[Plan], _T | None],
+    writer: kv_writes.Writer,
     *,
     is_reviewed: bool = True,
-) -> _T:
+    save_stages: bool = False,
+) -> tuple[Plan, staged_changes.Found]:
     """Send a plan. If another client is quicker, plan again, and continue unless a reviewed difference has changed."""
-    plan, changed = shown, ""
-    for attempt in range(ATTEMPTS):
-        if plan.guard is not None and attempt >= STRICT_ATTEMPTS:
+    plan, changed, conflicts = shown, "", 0
+    while not changed and conflicts < ATTEMPTS:
+        if plan.guard is not None and conflicts >= STRICT_ATTEMPTS:
             plan = dataclasses.replace(plan, guard=msgspec.structs.replace(plan.guard, lenient=True))
-        if (result := send(plan)) is not None:
-            return result
-        console.sleep(console.random.uniform(0, backoff.delay_s(attempt, *_PAUSES_S)))
+        found = writer.submit(_to_request(plan) | {"save_stages": save_stages})
+        if found.running is not None:
+            writer.await_end(found.running, found.expected_s)
+            if _describe_difference(shown, plan := make_plan()):
+                raise _OutdatedPlanError(plan)
+            continue
+        if found.outcome != staged_changes.CONFLICT:
+            if save_stages:
+                verb = "removed the saved" if (writer.stages, writer.stage_s) == (None, None) else "saved the"
+                console.message(f"{verb} stages of {format_key(plan.prefix.encode())}")
+            return plan, found
+        console.sleep(console.random.uniform(0, backoff.delay_s(conflicts, *_PAUSES_S)))
+        conflicts += 1
         try:
             plan = make_plan()
         except kv_checks.SchemaError as error:
             raise errors.ConflictError(error.message, hint="another client has just changed the folder") from None
-        if is_reviewed and (changed := _describe_difference(shown, plan)):
-            break
+        if plan.is_empty and not is_reviewed:
+            raise _OutdatedPlanError(plan)
+        changed = _describe_difference(shown, plan) if is_reviewed else ""
     raise errors.ConflictError(
         f"nothing was written, because another client has changed {changed or 'the folder again and again'}",
         hint="run the command again to see the new difference",

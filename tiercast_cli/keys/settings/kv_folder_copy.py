@@ -10,7 +10,7 @@ from tiercast.api import kv, site_values
 from tiercast.common import key_names
 from tiercast_cli.console import session
 from tiercast_cli.console.output import key_lines
-from tiercast_cli.keys import kv_requests
+from tiercast_cli.keys import kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas, kv_sites, site_text
 
 
@@ -75,7 +75,9 @@ def _plan(console: session.Session, wanted: key_lines.Folder, values: Mapping[by
     return plan
 
 
-def write(console: session.Session, change: Change, keys: Sequence[bytes]) -> None:
+def write(
+    console: session.Session, change: Change, keys: Sequence[bytes], writer: kv_writes.Writer
+) -> kv_writes.Result:
     """Write the schema, the sections and some keys in one transaction. Raises `ConflictError` if the difference is no
     longer the one that was shown.
     """
@@ -92,4 +94,4 @@ def write(console: session.Session, change: Change, keys: Sequence[bytes]) -> No
             )
         return plan
 
-    kv_changes.write_latest(console, make_plan)
+    return kv_changes.write_latest(console, make_plan, writer, lambda _plan: None)[1]

@@ -11,7 +11,7 @@ from tiercast.api import base, kv, staged_changes
 from tiercast.common import limits, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import session
-from tiercast_cli.keys.settings import kv_changes, kv_stages
+from tiercast_cli.keys.settings import kv_changes
 
 
 def add_to_plan(console: session.Session, plan: kv_changes.Plan) -> None:
@@ -27,11 +27,9 @@ def add_to_plan(console: session.Session, plan: kv_changes.Plan) -> None:
     for author in sorted({author for author, _ in undone if not author.startswith("(")}):  # not `(automatic revert)`
         names = wording.listing(name for one, name in undone if one == author)
         plan.undone.append(f"the change by {author} would be undone: {names}")
-    owner = plan.schemas.find_owner(plan.prefix)
-    if owner is not None and owner.staged == staged_changes.RUNNING:
-        staged = kv_stages.read_if_allowed(console, owner.prefix)
-        if staged and not staged.is_written and staged.author != own():
-            plan.undone.append(f"the staged change by {staged.author} would end")
+    staged = plan.last_change
+    if staged and staged.state == staged_changes.RUNNING and not staged.is_written and staged.author != own():
+        plan.undone.append(f"the staged change by {staged.author} would end")
 
 
 def _last_writes(

@@ -6,6 +6,7 @@ Invariants:
 - If programs were awaited, a wait succeeds only if one has confirmed the change, or their servers have gone offline.
 """
 
+import shlex
 from typing import Any, Final
 
 import click
@@ -18,10 +19,12 @@ from tiercast.connection import api_client, key_requests, polling, time_limits
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
-from tiercast_cli.keys.settings import kv_stages, reader_text, rejection_hint, wait_deadline
+from tiercast_cli.keys.settings import kv_stages, reader_text, wait_deadline
+from tiercast_core.settings import turn_progress
 
 ASKING_S: Final = 3.0  # the coordinator may be asking the servers when the timeout ends
 PAUSE_FIRST_S, PAUSE_LIMIT_S = 0.25, 4.0  # between the requests for a state that the coordinator does not wait for
+TURN_POLL_S: Final = 2.0  # while replicas take turns, to show their progress
 FIRST_POLL_S: Final = 0.1  # the first response shows which programs have to answer
 
 
@@ -81,7 +84,7 @@ def await_programs(
         if text := "\n".join((*programs * is_about_programs, *reader_text.describe_gaps(rest, wait.site), *servers)):
             (console.say if wait.is_explicit else console.message)(text)
     if state.rejected or state.callback_failed:
-        console.message(f"hint: {_advise(console, prefix.rpartition('/')[0] + '/', state, written, wait.remedy)}")
+        console.message(f"hint: {_advise(prefix.rpartition('/')[0] + '/', state, written)}")
         return exits.Exit.FAILED
     if any(wait.site in one.sites for groups in state.invalid_sites.values() for one in groups):
         return exits.Exit.FAILED
@@ -136,7 +139,7 @@ def _poll(
     """
     now = console.clock.monotonic
     began, unlimited, awaited, announced = now(), console.client(), dict[str, str](), 0.0
-    poll_s, pauses_s = FIRST_POLL_S, backoff.delays_s(PAUSE_FIRST_S, PAUSE_LIMIT_S)
+    poll_s, pauses_s, turns = FIRST_POLL_S, backoff.delays_s(PAUSE_FIRST_S, PAUSE_LIMIT_S), ""
     while True:
         left_s = max(0.0, deadline.at - now())
         client = time_limits.LimitedClient(unlimited, now, deadline.at + ASKING_S)
@@ -163,10 +166,20 @@ def _poll(
         if deadline.at > announced:
             announced = deadline.at
             console.message(reader_text.announce(state, deadline.at - now()))
-        console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state, wait.site))))
+        turns = _show_progress(console, state, wait.site, turns)
         if not _is_incomplete(state) or left_s <= poll_s:
             console.sleep(min(next(pauses_s), max(0.0, deadline.at - now())))
         poll_s = key_requests.FIRST_POLL_S if poll_s == FIRST_POLL_S else key_requests.POLL_S
+        poll_s = min(poll_s, TURN_POLL_S) if turns else poll_s
+
+
+def _show_progress(console: session.Session, state: readers.Readers, site: str, shown_turns: str) -> str:
+    """Return the progress of the turns, each step of which also appears in a log."""
+    if not (turns := turn_progress.describe(state.readers)):
+        console.transient("; ".join((reader_text.summarise(state), *reader_text.describe_gaps(state, site))))
+    elif turns != shown_turns:
+        console.progress(turns)
+    return turns
 
 
 def _await_servers(console: session.Session, prefix: str, revision: int, left_s: float) -> kv.Delivery | None:
@@ -181,8 +194,18 @@ def _await_servers(console: session.Session, prefix: str, revision: int, left_s:
     return None
 
 
-def _advise(console: session.Session, folder: str, state: readers.Readers, written: int, remedy: str) -> str:
+def _advise(folder: str, state: readers.Readers, written: int) -> str:
     if _has_only_replaced_rejections(state) and not written:
         left = durations.format_duration(round(max(one.expires_s for one in state.readers)) + 1)
         return f"if that process was replaced, its rejection ends in {left}; --timeout 6m waits long enough for any pod"
-    return rejection_hint.advise(console, folder, state, written, remedy)
+    if not state.rejected:
+        return "the program's log has the exception; correct the callback or the settings"
+    if (
+        sum(one.state == readers.REJECTED and 0 < one.rejected == one.revision for one in state.readers)
+        == state.rejected
+    ):
+        return "the programs use the current keys, so check their secrets with `tiercast secret status`"
+    name = shlex.quote(wording.escape_line_breaks(folder.removeprefix(key_names.ROOT) or folder))
+    return (
+        f"the values stay in the folder; correct them, or find earlier ones with `tiercast kv history {name} --prefix`"
+    )

@@ -83,6 +83,7 @@ def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix:
         skipped, "warning: not reverting {} with a TTL or a lease, or written by a server"
     )
     plan.notes += _describe_past(past, target)
+    plan.last_change = kv_changes.find_last_change(console, stored.prefix) if plan.is_empty else None
     return plan
 
 

@@ -3,18 +3,18 @@
 Invariant: the sections are read after the folder's guard has its revision, so no other change of them can be lost.
 """
 
-import shlex
+import functools
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from tiercast import errors
-from tiercast.api import kv, site_values, staged_changes
+from tiercast.api import kv, site_values
 from tiercast.common import backoff, key_names
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import session
-from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys import kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas, kv_sites, site_text
 
 _BUSY_PAUSES_S: Final = (0.5, 5.0)  # the first and the longest
@@ -34,7 +34,7 @@ class _Edit(NamedTuple):
 
 
 def write(
-    console: session.Session, key: str, site: str, data: bytes | None, wait: kv_requests.Wait | None, form: str
+    console: session.Session, key: str, site: str, data: bytes | None, writer: kv_writes.Writer, form: str
 ) -> int:
     """Set a key at a site or, without `data`, let the site inherit it again. Print the result, and return the exit
     code. Raises `SchemaError` if the site would become invalid.
@@ -44,31 +44,26 @@ def write(
         edit = _Edit(key_names.absolute(key), site, None if data is None else data.decode())
     except UnicodeDecodeError:
         raise errors.UsageError("a value by site must be UTF-8 text") from None
-    plan, done = _write_patiently(console, edit)
-    review = kv_changes.Review(form, dry_run=False, detailed_exitcode=False, yes=True, wait=wait)
-    owner = plan.schemas.find_owner(plan.prefix)
-    if plan.is_empty and data is not None and owner and owner.staged == staged_changes.RUNNING:
-        kv_changes.settle_stages(console, plan, review)  # as a plain put of the same value does
-    kv_changes.check_stages(console, plan, review)
-    for line in (*_describe(plan, edit), *(note for note in plan.notes if note.startswith("warning"))):
-        console.message(line)
+    plan, result = _write_patiently(console, edit, writer)
     deleted = int(data is None and not plan.is_empty)
     response = kv.Response(op="delete" if data is None else "put", deleted=deleted)
-    fields = msgspec.to_builtins(msgspec.structs.replace(done, responses=(response,))) | {"sites": plan.effects}
+    fields = result.fields | {"responses": (response,), "sites": plan.effects}
     fields["is_followed"] = True  # a folder has values by site only where it is published
-    text = str(deleted) if data is None else f"revision {done.revision}"
-    wait = wait and wait._replace(site=site, remedy=_describe_remedy(console, plan, edit))
-    if plan.is_empty and wait is not None and wait.is_explicit:
+    text = str(deleted) if data is None else f"revision {fields['revision']}"
+    writer.wait = writer.wait and writer.wait._replace(site=site)
+    if plan.is_empty and writer.wait is not None and writer.wait.is_explicit:
         fields["revision"], text = None, ""
-    return kv_published.finish_write(console, plan.prefix, wait, form, fields, text=text)
+    return writer.finish(plan.prefix, result._replace(fields=fields), form, text=text)
 
 
-def _write_patiently(console: session.Session, edit: _Edit) -> tuple[kv_changes.Plan, kv.Done]:
+def _write_patiently(
+    console: session.Session, edit: _Edit, writer: kv_writes.Writer
+) -> tuple[kv_changes.Plan, kv_writes.Result]:
     """Each check counts heavily against the token's rate limit, which a few simultaneous commands already reach."""
-    attempt = 0
+    attempt, show = 0, functools.partial(_show, console, edit)
     while True:
         try:
-            return kv_changes.write_latest(console, lambda: _plan(console, edit))
+            return kv_changes.write_latest(console, lambda: _plan(console, edit), writer, show)
         except errors.TiercastError as error:
             attempt += 1
             if api_client.code_of(error) != errors.BusyError.code or attempt == kv_changes.ATTEMPTS:
@@ -119,6 +114,11 @@ def _edit_sections(stored: Sequence[site_values.Section], name: str, edit: _Edit
     return tuple(sections.values())
 
 
+def _show(console: session.Session, edit: _Edit, plan: kv_changes.Plan) -> None:
+    for line in (*_describe(plan, edit), *(note for note in plan.notes if note.startswith("warning"))):
+        console.message(line)
+
+
 def _describe(plan: kv_changes.Plan, edit: _Edit) -> list[str]:
     if not plan.is_empty:
         effects = (_add_withheld_change(plan, one, edit) for one in plan.effects)
@@ -134,16 +134,3 @@ def _add_withheld_change(plan: kv_changes.Plan, effect: site_values.Effect, edit
     old = plan.site_section.values.get(edit.key.removeprefix(plan.prefix))
     change = site_values.ValueChange(key=edit.key, old=old, new=edit.value, section=edit.selector)
     return effect if old == edit.value else msgspec.structs.replace(effect, changes=(*effect.changes, change))
-
-
-def _describe_remedy(console: session.Session, plan: kv_changes.Plan, edit: _Edit) -> str:
-    """Name the command that undoes only this write, or the history if no printable command does exactly that."""
-    assert plan.site_section is not None
-    name, place = edit.key.removeprefix(plan.prefix), f"--site {shlex.quote(edit.site)}"
-    old = plan.site_section.values.get(name)
-    is_printable = old is None or (old.isprintable() and old[:1] != "-" and len(old) <= kv_changes.INLINE_CHARACTERS)
-    if plan.is_empty or name in plan.site_section.removed or not is_printable or plan.schemas.hides(edit.key.encode()):
-        history = kv_requests.format_command(console, "history", edit.key, place)
-        return f"correct the settings; `{history}` shows the site's earlier values"
-    verb, words = ("del", place) if old is None else ("put", f"{shlex.quote(old)} {place}")
-    return f"to go back, run `{kv_requests.format_command(console, verb, edit.key, words)}`"

@@ -1,7 +1,7 @@
-"""Starts and follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
+"""Follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
 
 import collections
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import click
@@ -15,7 +15,7 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
 
-POLL_S: Final = 0.5
+POLL_S: Final = 0.5  # while the coordinator cannot wait for the next event
 OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
 RETURN_S: Final = 10.0  # for which `kv abort` waits until the programs have the earlier values
 _UNCONFIRMED: Final = {
@@ -28,7 +28,7 @@ _UNCONFIRMED: Final = {
 _ADVICE: Final = {
     staged_changes.REJECTED: "correct the settings, and run the command again",
     staged_changes.WENT_BACK: "correct the settings, and run the command again; if the values are right and the "
-    "program is at fault, a plain apply (without --stages and --auto-revert) passes",
+    "program is at fault, --urgent writes them at once",
 }
 _EXITS: Final = {staged_changes.PASSED: exits.Exit.OK, staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED}
 _ENDINGS: Final = {
@@ -39,33 +39,28 @@ _ENDINGS: Final = {
     staged_changes.SUPERSEDED: "was superseded",
     staged_changes.REJECTED: "was written, but has failed",
 }
+_UNREADABLE: Final = frozenset({exits.Exit.NOT_ALLOWED, exits.Exit.CONFLICT, exits.Exit.USAGE})
 _COMPLETED: Final = frozenset({staged_changes.PASSED, staged_changes.REJECTED})
 
 
 def _name(prefix: str) -> str:
-    return wording.escape_line_breaks(prefix.removeprefix(key_names.ROOT))
-
-
-def submit(
-    console: session.Session, request: Mapping[str, object], *, is_dry_run: bool
-) -> staged_changes.Change | None:
-    """Plan or start a change. Return None if the folder has changed since it was read."""
-    answer = kv_requests.post(console, "staged/plan" if is_dry_run else "staged", dict(request))
-    return answer.as_(staged_changes.Found).change
+    return wording.escape_line_breaks(prefix.removeprefix(key_names.ROOT) or prefix)
 
 
 def read(console: session.Session, folder: str) -> staged_changes.Change | None:
     return console.client().call(key_requests.get("staged", {"prefix": folder})).as_(staged_changes.Found).change
 
 
-def read_if_allowed(console: session.Session, folder: str) -> staged_changes.Change | None:
-    """Like `read`, but return None if the token cannot read the whole folder."""
+def find_last(console: session.Session, prefix: str, **query: bool) -> staged_changes.Found:
+    """Look for the last change of some keys. The result is empty if the token may not read it. A coordinator of 0.12.0
+    rejects the request outside an owned folder, and does not know `key`.
+    """
     try:
-        return read(console, folder)
+        return console.client().call(key_requests.get("staged", {"prefix": prefix, **query})).as_(staged_changes.Found)
     except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.NotAllowedError.code:
+        if exits.of_code(api_client.code_of(error)) not in _UNREADABLE:
             raise
-    return None
+    return staged_changes.Found()
 
 
 def withdraw(console: session.Session, change: staged_changes.Change) -> None:
@@ -83,7 +78,28 @@ def withdraw(console: session.Session, change: staged_changes.Change) -> None:
 # --- texts ------------------------------------------------------------------------------------------------------------
 
 
-def describe_stages(change: staged_changes.Change) -> Iterator[str]:
+def format_estimate(seconds: float) -> str:
+    return durations.format_option(max(1, round(seconds, -1 if seconds > 60 else 0)))
+
+
+def announce(change: staged_changes.Change, expected_s: float) -> str:
+    time = f", which takes about {format_estimate(expected_s)}" if expected_s else ""
+    stages = f" in {len(change.stages)} stages" if len(change.stages) > 1 else ""
+    return f"trying the change on the programs that read {_name(change.prefix)}{stages}{time} (--urgent writes at once)"
+
+
+def describe_continuation(change: staged_changes.Change) -> str:
+    name = _name(change.prefix)
+    return f"the change continues; `tiercast kv readers {name}` shows it, and `tiercast kv abort {name}` ends it"
+
+
+def print_stages(console: session.Session, change: staged_changes.Change, say: Callable[[str], None]) -> None:
+    say("\n".join(_describe_stages(change)))
+    for warning in change.warnings:
+        console.message(f"warning: {warning}")
+
+
+def _describe_stages(change: staged_changes.Change) -> Iterator[str]:
     """Yield the lines about who gets a change when."""
     time = durations.format_option(change.stage_s)
     for number, one in enumerate(change.stages, 1):
@@ -111,7 +127,8 @@ def _describe_return(change: staged_changes.Change) -> Iterator[str]:
     if change.state == staged_changes.STUCK:
         yield "the change could not go back, so its values are still in the folder"
     elif change.state == staged_changes.REJECTED:
-        yield "the change stays in the folder, because no failing program had confirmed the previous values"
+        cause = "no failing program had confirmed the previous values" if change.auto_revert else "of --no-auto-revert"
+        yield f"the change stays in the folder, because {cause}"
     elif change.is_written:
         yield f"went back everywhere; the folder had the change from revision {change.revision}"
     elif reached and change.state == staged_changes.SUPERSEDED:
@@ -146,32 +163,57 @@ def describe_history(change: staged_changes.Change) -> Iterator[str]:
 # --- following --------------------------------------------------------------------------------------------------------
 
 
-def follow(console: session.Session, change: staged_changes.Change, *, is_plain: bool) -> staged_changes.Change:
-    """Print the progress of a change until it has ended, and return its last state."""
-    say, printed, waits_for = console.say if is_plain else console.message, 0, ""
-    while True:
-        for number, one in enumerate(change.stages[printed:], printed + 1):
-            if one.result:
-                say(f"stage {number} of {len(change.stages)}: {one.result}")
-                printed = number
-        if change.state != staged_changes.RUNNING:
-            break
-        if change.waits_for and change.waits_for != waits_for:
-            waits_for = change.waits_for
-            console.progress(f"stage {change.stage} of {len(change.stages)}: waiting for {waits_for}")
-        try:
-            console.sleep(POLL_S)
-            change = _read_again(console, change)
-        except (KeyboardInterrupt, errors.TiercastError):
-            console.message(f"the change continues; `tiercast kv abort {_name(change.prefix)}` ends it")
-            raise
+def await_end(console: session.Session, other: staged_changes.Change, expected_s: float, limit_s: float) -> None:
+    """Wait for a change that another command has started. Raises `TimedOutError` if that takes too long."""
+    time = f" (about {format_estimate(expected_s)})" if expected_s else ""
+    name, deadline = f"the change of {_name(other.prefix)} by {other.author}", console.clock.monotonic() + limit_s
+    console.message(f"waiting until {name} has ended{time}; --urgent ends it and writes at once")
+    for state in _read_states(console, other, deadline):
+        other = state
+        console.transient("".join(describe(other)))
+    if other.state == staged_changes.RUNNING:
+        raise errors.TimedOutError(f"nothing was written, because {name} is still running")
+    console.message(f"{name} {_ENDINGS.get(other.state, other.state)}")
+
+
+def follow(
+    console: session.Session, change: staged_changes.Change, say: Callable[[str], None], limit_s: float
+) -> staged_changes.Change:
+    """Print the progress of a change until it has ended, and return its last state. Raises `TimedOutError` if that
+    takes too long.
+    """
+    printed, waits_for, warnings = 0, "", set(change.warnings)
+    try:
+        for state in _read_states(console, change, console.clock.monotonic() + limit_s):
+            change = state
+            for warning in (one for one in change.warnings if one not in warnings):
+                console.message(f"warning: {warning}")
+            warnings.update(change.warnings)
+            for number, one in enumerate(change.stages[printed:], printed + 1):
+                if one.result:
+                    say(f"stage {number} of {len(change.stages)}: {one.result}")
+                    printed = number
+            if change.state == staged_changes.RUNNING and change.waits_for not in {"", waits_for}:
+                waits_for = change.waits_for
+                console.progress(f"stage {change.stage} of {len(change.stages)}: waiting for {waits_for}")
+    except (KeyboardInterrupt, errors.TiercastError):
+        console.message(describe_continuation(change))
+        raise
+    if change.state == staged_changes.RUNNING:
+        raise errors.TimedOutError(
+            f"timed out waiting for {waits_for or 'the programs'}", hint=describe_continuation(change)
+        )
+    _print_end(console, change, say)
+    return change
+
+
+def _print_end(console: session.Session, change: staged_changes.Change, say: Callable[[str], None]) -> None:
     for line in _describe_end(change):
         say(line)
     if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
     elif change.state in _ADVICE:
         console.message(f"hint: {_ADVICE[change.state]}")
-    return change
 
 
 def _describe_end(change: staged_changes.Change) -> Iterator[str]:
@@ -184,28 +226,42 @@ def _describe_end(change: staged_changes.Change) -> Iterator[str]:
         yield from _describe_return(change)
 
 
-def _read_through_outages(console: session.Session, folder: str) -> staged_changes.Change | None:
-    deadline = console.clock.monotonic() + OUTAGE_S
+def _read_states(
+    console: session.Session, known: staged_changes.Change, deadline: float
+) -> Iterator[staged_changes.Change]:
+    """Yield the states of a change until it has ended, or until the deadline. Of a change that another one has
+    followed, only the outcome is left.
+    """
+    yield known
+    now, index = console.clock.monotonic, ""
+    while known.state == staged_changes.RUNNING and now() < deadline:
+        found = _read_through_outages(console, known.prefix, index, min(key_requests.POLL_S, deadline - now()))
+        last, index = found.change, found.index
+        if last is not None and last.id == known.id:
+            known = last
+        elif outcome := next((one for one in (last.earlier if last else ()) if one.id == known.id), None):
+            known = staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(outcome))
+        else:
+            raise errors.UnknownOutcomeError("the coordinator no longer knows the change", hint="run the command again")
+        yield known
+        if not index and known.state == staged_changes.RUNNING:
+            console.sleep(POLL_S)
+
+
+def _read_through_outages(console: session.Session, folder: str, index: str, wait_s: float) -> staged_changes.Found:
+    """With an `index`, the coordinator responds when the change has advanced. One of release 0.12.0 gives no index."""
+    deadline, waiting = console.clock.monotonic() + OUTAGE_S, {"index": index, "wait": f"{max(wait_s, 0.1):.1f}s"}
+    ask = key_requests.get("staged", {"prefix": folder} | (waiting if index else {}))
     while True:
         try:
-            return read(console, folder)
+            answer = console.client().call(msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S))
+            return answer.as_(staged_changes.Found)
         except errors.TiercastError as error:
             is_outage = exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
             if not is_outage or console.clock.monotonic() >= deadline:
                 raise
             console.progress(f"{error.message}; retrying")
             console.sleep(kv_requests.AGAIN_S)
-
-
-def _read_again(console: session.Session, known: staged_changes.Change) -> staged_changes.Change:
-    """Return the current state of a change. Of one that another change has followed, only the outcome is left."""
-    last = _read_through_outages(console, known.prefix)
-    if last is not None and last.id == known.id:
-        return last
-    for one in () if last is None else last.earlier:
-        if one.id == known.id:
-            return staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(one))
-    raise errors.UnknownOutcomeError("the coordinator no longer knows the change", hint="run the command again")
 
 
 def exit_code(change: staged_changes.Change) -> int:
@@ -249,7 +305,7 @@ def abort(prefix: str, form: str) -> int:
         last = "" if before is None else f"; the last one {_ENDINGS.get(before.state, before.state)}"
         hint = f"to undo a change, see `tiercast kv history {_name(folder)} --prefix`"
         raise errors.RefusedError(f"no staged change of {_name(folder)} is running{last}", hint=hint)
-    answer = kv_requests.post(console, "abort", {"prefix": folder, "id": before.id})
+    answer = kv_requests.post(console, "abort", {"prefix": before.prefix, "id": before.id})
     after = answer.as_(staged_changes.Found).change
     was_running = before.state == staged_changes.RUNNING
     if after is None or after.id != before.id or (was_running and after.state in _COMPLETED):

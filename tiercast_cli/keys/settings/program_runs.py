@@ -303,6 +303,7 @@ class Runner:
             fallback.saved,
             fallback.is_saved_stable,
             fallback.in_use,
+            fallback.running,
             fallback.newest,
             rejection,
             fallback.suspicion,
@@ -314,11 +315,13 @@ class Runner:
         self._values.save(fallback, is_service=is_service)
         settings.postpone(postponed)
         settings.confirm(fallback.in_use and fallback.in_use.converted)
+        running = fallback.running if fallback.running is not fallback.newest else None
+        earlier = running.converted.snapshot.revision if running else 0
         if (aside := fallback.set_aside) is not None:
             is_rotating = fallback.in_use is not fallback.newest and not rejection
-            settings.reject(aside.values.converted, aside.reason, is_rotating=is_rotating)
+            settings.reject(aside.values.converted, aside.reason, is_rotating=is_rotating, earlier_revision=earlier)
         elif rejection and fallback.newest is not None:
-            settings.reject(fallback.newest.converted, rejection)
+            settings.reject(fallback.newest.converted, rejection, earlier_revision=earlier)
         else:
             settings.withdraw_rejection()
         settings.note_failure(fallback.suspicion)

@@ -65,7 +65,9 @@ def wait_for_programs(world, value):
     file, schema = pathlib.Path("acknowledged.yaml"), pathlib.Path("acknowledged.json")
     file.write_text(f"price: {price}", encoding="utf-8")
     schema.write_text('{"properties": {"price": {"type": "integer"}}}', encoding="utf-8")
-    result = world.tiercast("kv", "apply", file, FOLDER, "--schema", schema, "--yes", "--wait", "-o", "json")
+    result = world.tiercast(
+        "kv", "apply", file, FOLDER, "--schema", schema, "--yes", "--urgent", "--wait", "-o", "json"
+    )
     if result.status not in {OK, FAILED}:
         return
     found = json.loads(result.output)["readers"]

@@ -77,7 +77,7 @@ def follow_local_settings(world, server):
     for price, gross in (("free", 1), (world.number, world.number)):
         file = pathlib.Path("till.yaml")
         file.write_text(f"{{price: {price}, gross: {gross}}}", encoding="utf-8")
-        world.tiercast("kv", "apply", file, FOLDER, "--yes", "--wait", "--timeout", "10s")
+        world.tiercast("kv", "apply", file, FOLDER, "--yes", "--urgent", "--wait", "--timeout", "10s")
     is_stored = host.tiercast("kv", "get", "--local", f"{FOLDER}price").output.strip() == str(price)
     has_followed = KERNEL.run(CATCH_UP_S, lambda: Till(price, price) in seen or not (is_stored and process.is_alive))
     KERNEL.end(process, 0)

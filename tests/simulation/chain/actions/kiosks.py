@@ -92,7 +92,7 @@ def _check_value(world, value):
 def _write(world, behaviour):
     value = f"{behaviour} {KERNEL.now:.1f}"
     world.notes.setdefault("kiosk values", []).append(value)
-    return not world.tiercast("kv", "put", f"{FOLDER}mode", value, "--no-wait").status
+    return not world.tiercast("kv", "put", f"{FOLDER}mode", value, "--urgent", "--no-wait").status
 
 
 @registry.action(weight=2, needs=lambda draw: draw.chain.keys, server=registry.server)
@@ -154,7 +154,7 @@ def change_kiosk_settings(world, what):
 @registry.action(weight=0, value=(0,))
 def restore_kiosk_settings(world, value):
     """For stories: write the value of this number again."""
-    world.tiercast("kv", "put", f"{FOLDER}mode", world.notes["kiosk values"][value], "--no-wait", must=True)
+    world.tiercast("kv", "put", f"{FOLDER}mode", world.notes["kiosk values"][value], "--urgent", "--no-wait", must=True)
 
 
 @registry.action(weight=0, server=registry.server, value=(0,))

@@ -48,7 +48,7 @@ def _words(folder, text, *options):
     file, schema = pathlib.Path("staged.yaml"), pathlib.Path("staged.json")
     file.write_text(text, encoding="utf-8")
     schema.write_text('{"properties": {"price": {"type": "integer"}, "mode": {"type": "string"}}}', encoding="utf-8")
-    return "kv", "apply", file, folder, "--schema", schema, "--yes", "--no-wait", *options
+    return "kv", "apply", file, folder, "--schema", schema, "--yes", *(options or ("--urgent", "--no-wait"))
 
 
 @registry.action(weight=2, needs=lambda draw: draw.chain.keys, server=registry.server)
@@ -128,7 +128,10 @@ def stage_settings(world, value):
 def fix_staged_settings(world):
     """An urgent fix is never overwritten, whatever becomes of the staged change."""
     price = _price("good")
-    if _has_programs(world) and not world.tiercast("kv", "put", f"{FOLDER}price", price, "--no-wait").status:
+    if (
+        _has_programs(world)
+        and not world.tiercast("kv", "put", f"{FOLDER}price", price, "--urgent", "--no-wait").status
+    ):
         world.wait(START_S)
         if not (found := world.tiercast("kv", "get", f"{FOLDER}price")).status and int(found.output) != price:
             raise BrokenPromiseError("keys", f"the urgent price {price} has been replaced by {found.output}")

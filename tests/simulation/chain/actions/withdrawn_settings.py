@@ -13,7 +13,16 @@ START_S = 200.0
 def _words(value, *options):
     pathlib.Path("kiosk.yaml").write_text(f"mode: {value}", encoding="utf-8")
     pathlib.Path("kiosk.json").write_text('{"properties": {"mode": {"type": "string"}}}', encoding="utf-8")
-    return "kv", "apply", "kiosk.yaml", kiosks.FOLDER, "--schema", "kiosk.json", "--yes", "--no-wait", *options
+    return (
+        "kv",
+        "apply",
+        "kiosk.yaml",
+        kiosks.FOLDER,
+        "--schema",
+        "kiosk.json",
+        "--yes",
+        *(options or ("--urgent", "--no-wait")),
+    )
 
 
 @registry.action(weight=0)
@@ -28,6 +37,6 @@ def start_kiosk_pilot(world):
 
 @registry.action(weight=0, how=("abort", "put"))
 def end_kiosk_pilot(world, how):
-    """An abort or a plain write brings back the first value."""
-    put = ("put", f"{kiosks.FOLDER}mode", world.notes["kiosk values"][0], "--no-wait")
+    """An abort or an urgent write brings back the first value."""
+    put = ("put", f"{kiosks.FOLDER}mode", world.notes["kiosk values"][0], "--urgent", "--no-wait")
     world.tiercast("kv", *(put if how == "put" else ("abort", kiosks.FOLDER)), must=True)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import fake_mic_kv, terminal
 from tiercast import errors
-from tiercast.api import base, kv
+from tiercast.api import base, kv, staged_changes
 from tiercast.common import limits
 
 Verb = base.Verb
@@ -78,8 +78,10 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(cli: terminal.Termin
 def test_the_largest_value_fits_into_a_request_whatever_it_has(character: bytes, cli: terminal.Terminal) -> None:
     value = character * (limits.STORE_VALUE_BYTES // len(character))
     assert cli.run("kv", "put", "k", stdin=value).exit == 0
-    request = cli.system.request(Verb.KV_PUT)
-    assert (base64.b64decode(request.value) if request.encoding else request.value.encode()) == value
+    request = cli.system.request(Verb.KV_STAGE)
+    assert (
+        base64.b64decode(request.writes[0].value) if request.encoding else request.writes[0].value.encode()
+    ) == value
     assert len(msgspec.json.encode(request)) < 2 * limits.KV_TXN_BYTES  # what WS takes
     refused = cli.run("kv", "put", "k", stdin=value + b"x")
     assert (refused.exit, "the value is too large" in refused.stderr) == (3, True)
@@ -97,22 +99,24 @@ def test_a_value_comes_from_the_line_or_from_stdin_even_where_it_is_no_text(
     cli: terminal.Terminal,
 ) -> None:
     assert cli.run("kv", "put", "k", "v").out == "revision 43\n"
-    assert cli.system.request(Verb.KV_PUT).value == "v"
+    assert len(cli.system.requests) == 1
+    assert cli.system.request(Verb.KV_STAGE).writes[0].value == "v"
     cli.run("kv", "put", "k", stdin=b"\xff\x00")
-    request = cli.system.request(Verb.KV_PUT)
-    assert (request.encoding, base64.b64decode(request.value)) == ("base64", b"\xff\x00")
+    request = cli.system.request(Verb.KV_STAGE)
+    assert (request.encoding, base64.b64decode(request.writes[0].value)) == ("base64", b"\xff\x00")
     cli.run("kv", "put", "k", "v\udce9")  # as Python gives a word in Latin-1
-    request = cli.system.request(Verb.KV_PUT)
-    assert (request.encoding, base64.b64decode(request.value)) == ("base64", b"v\xe9")
+    request = cli.system.request(Verb.KV_STAGE)
+    assert (request.encoding, base64.b64decode(request.writes[0].value)) == ("base64", b"v\xe9")
 
 
 def test_deleting_a_prefix_needs_confirmation_and_one_key_does_not(cli: terminal.Terminal) -> None:
+    cli.system.answers[Verb.KV_STAGE] = fake_mic_kv.written(44, responses=(kv.Response(op="delete", deleted=2),))
     assert cli.run("kv", "del", "k").out == "2\n"
     nobody = cli.run("kv", "del", "app/", "--prefix")
     assert nobody.exit == 64
     assert "--yes" in nobody.stderr
     assert cli.run("kv", "del", "app/", "--prefix", "--yes").out == "2\n"
-    assert cli.system.request(Verb.KV_DELETE).prefix
+    assert cli.system.request(Verb.KV_STAGE).writes[0].prefix
 
 
 def test_a_transaction_is_json_and_a_false_condition_without_a_branch_is_a_conflict(cli: terminal.Terminal) -> None:
@@ -169,6 +173,30 @@ def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> Non
     ],
 )
 def test_a_rejection_is_reported_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
-    cli.system.answers[Verb.KV_PUT] = problem
+    cli.system.answers[Verb.KV_STAGE] = problem
     done = cli.run("kv", "put", "k", "v")
     assert (done.exit, done.stderr.startswith(f"error: {problem.detail}")) == (code, True)
+
+
+def test_a_coordinator_of_the_previous_release_gets_a_transaction_and_the_command_says_so_once(
+    cli: terminal.Terminal,
+) -> None:
+    cli.system.answers[Verb.KV_STAGE] = base.Problem("syntax", "invalid request body")
+    cli.system.answers[Verb.KV_TXN] = kv.Done(revision=50)
+    done = cli.run("kv", "put", "k", "v")
+    assert (done.exit, done.out, done.stderr.count("note:")) == (0, "revision 50\n", 1)
+    assert cli.system.request(Verb.KV_TXN).success == (kv.Operation(op="put", key="k", value="v"),)
+    cli.system.answers[Verb.KV_USAGE] = msgspec.structs.replace(fake_mic_kv.GOOD[Verb.KV_USAGE], decides_stages=True)
+    assert cli.run("kv", "put", "k", "v").exit == 64
+
+
+def test_an_explicit_timeout_begins_when_a_staged_change_should_have_ended(cli: terminal.Terminal) -> None:
+    stages = (staged_changes.Stage(selector="rest"),)
+    running = staged_changes.Change(prefix="/kv/app/", id="1", stages=stages, waits_for="an answer from till")
+    found = staged_changes.Found(change=running, outcome=staged_changes.STAGED, expected_s=30.0)
+    passed = staged_changes.Found(change=msgspec.structs.replace(running, state=staged_changes.PASSED, revision=50))
+    cli.system.answers |= {Verb.KV_STAGE: found, Verb.KV_STAGED: [*[found] * 15, passed]}
+    assert cli.run("kv", "put", "app/a", "1", "--timeout", "5s").out == "revision 50\n"
+    cli.system.answers[Verb.KV_STAGED] = found
+    done = cli.run("kv", "put", "app/a", "1", "--timeout", "5s")
+    assert (done.exit, "takes about 30s" in done.stderr, "the change continues" in done.stderr) == (6, True, True)

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from coordinator.store.backends.etcd import keys as etcd_keys
-from tests.support import terminal
+from tests.support import fake_mic_kv, terminal
 from tiercast import errors
 from tiercast.api import base, kv
 from tiercast.common import limits
@@ -47,9 +47,9 @@ def consul_key(key, value, **fields):
 def run_import(cli, content, new=0):
     """Import into an empty store. Return the command's result and the values that it wrote."""
     absent = kv.Done(revision=9, responses=(kv.Response(op="get"),) * new)
-    cli.system.answers[Verb.KV_TXN] = [absent, kv.Done(revision=10, is_followed=False)]
+    cli.system.answers[Verb.KV_TXN] = absent
     done = cli.run("kv", "import", stdin=content if isinstance(content, bytes) else json.dumps(content).encode())
-    puts = cli.system.request(Verb.KV_TXN).success if new else ()
+    puts = cli.system.request(Verb.KV_STAGE).writes if new else ()
     return done, {base64.b64decode(put.key): base64.b64decode(put.value) for put in puts}
 
 
@@ -165,6 +165,7 @@ def test_an_incomplete_or_ambiguous_file_is_rejected_before_any_request(cli, con
 def test_an_import_that_fails_says_how_many_keys_it_has_written(cli):
     cli.system.answers[Verb.KV_GET] = base.Problem("not_allowed", "the token may not read the common prefix")
     looked = [kv.Done(revision=9, responses=(kv.Response(op="get"),) * count) for count in (64, 1)]
-    cli.system.answers[Verb.KV_TXN] = [*looked, kv.Done(revision=10), base.Problem("no_space", "the quota is full")]
+    cli.system.answers[Verb.KV_TXN] = looked
+    cli.system.answers[Verb.KV_STAGE] = [fake_mic_kv.written(10), base.Problem("no_space", "the quota is full")]
     done = cli.run("kv", "import", stdin=json.dumps([consul_key(b"%d" % one, b"1") for one in range(65)]).encode())
     assert (done.exit, "after writing 64 of 65 keys" in done.stderr) == (1, True)

@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from tests.support import terminal
+from tests.support import fake_mic_kv, terminal
 from tiercast.api import base, kv
 
 Verb = base.Verb
@@ -15,6 +15,7 @@ KEY = "/kv/flags/a"
 def cli(tmp_path):
     cli = terminal.Terminal(tmp_path)
     cli.system.answers[Verb.KV_TXN] = kv.Done(revision=50)
+    cli.system.answers[Verb.KV_STAGE] = fake_mic_kv.written(50)
     return cli
 
 
@@ -67,18 +68,20 @@ def test_a_key_without_a_history_says_how_to_turn_one_on(cli, command):
         (("off", "gap", "on"), ("--to", "7"), "on", 9, 0),
         (("leased 2", "leased 1"), (), "leased 1", 9, 7),
         (("leased", "on"), (), "on", 9, 0),
-        (("expire", "leased"), (), "leased", 0, 0),
     ],
 )
 def test_a_revert_writes_a_value_unless_the_key_has_changed(cli, changes, options, value, condition, lease):
     cli.system.answers[Verb.KV_HISTORY] = history(*changes)
     done = cli.run("kv", "revert", "flags/a", *options)
-    sent = cli.system.request(Verb.KV_TXN)
-    (compare,), (put,) = sent.compare, sent.success
-    assert (compare.target, compare.number) == ("mod", condition)
-    assert (base64.b64decode(put.value).decode(), put.lease, done.out) == (value, lease, "revision 50\n")
-    assert ("does not expire" in done.stderr) == (value == "leased")
-    cli.system.answers[Verb.KV_TXN] = kv.Done(revision=50, succeeded=False)
+    if lease or "--if-revision" in options:
+        sent = cli.system.request(Verb.KV_TXN)
+        (compare,), (put,) = sent.compare, sent.success
+        assert (compare.target, compare.number, put.lease) == ("mod", condition, lease)
+    else:
+        (put,) = cli.system.request(Verb.KV_STAGE).writes
+        assert put.revision == condition
+    assert (base64.b64decode(put.value).decode(), done.out) == (value, "revision 50\n")
+    cli.system.answers |= {Verb.KV_TXN: kv.Done(revision=50, succeeded=False), Verb.KV_STAGE: fake_mic_kv.CONFLICT}
     assert cli.run("kv", "revert", "flags/a", *options).exit == 4
 
 
@@ -86,6 +89,8 @@ def test_a_revert_writes_a_value_unless_the_key_has_changed(cli, changes, option
     ("changes", "options"),
     [
         (("on",), ()),
+        (("expire", "leased"), ()),
+        (("on", "leased"), ("--to", "8")),
         (("off", "gap", "on"), ()),
         (("off", "delete", "on"), ("--to", "8")),
         (("off", "on"), ("--if-revision", "8")),

@@ -8,7 +8,7 @@ import re
 import msgspec
 import pytest
 
-from tests.support import fake_mic, history_world, simulated_chain, terminal
+from tests.support import fake_mic, fake_mic_kv, history_world, simulated_chain, terminal
 from tiercast.api import base, kv, readers
 from tiercast_core.document import model
 
@@ -298,7 +298,7 @@ OUTAGE = base.Problem("no_coordinator", "no leader")
 def test_wait_succeeds_only_with_a_complete_count(cli, states, waiting, code):
     cli.system.answers |= {
         V.KV_SCHEMAS: kv.FolderSchemas(schemas=(kv.FolderSchema(prefix="/kv/app/", text="{}", owned=True),)),
-        V.KV_TXN: kv.Done(revision=50),
+        V.KV_STAGE: fake_mic_kv.written(50),
         V.KV_READERS: list(states),
         V.KV_DELIVERY: kv.Delivery(revision=50, confirmed=1, waiting=waiting),
     }
@@ -307,7 +307,7 @@ def test_wait_succeeds_only_with_a_complete_count(cli, states, waiting, code):
 
 def test_a_rewind_warns_of_a_wrong_clock_before_it_asks(cli):
     past = msgspec.structs.replace(fake_mic.GOOD[V.KV_PAST], time_warning="times run backwards")
-    cli.system.answers |= {V.KV_PAST: past, V.KV_TXN: kv.Done(revision=50)}
+    cli.system.answers |= {V.KV_PAST: past, V.KV_STAGE: fake_mic_kv.written(50)}
     done = cli.run("kv", "revert", "app/", "--prefix", "--to", "15m", typed="y\n")
     assert (done.exit, "warning: times run backwards" in done.stderr.partition("[y/N]")[0]) == (0, True)
 

@@ -10,11 +10,10 @@ import signal
 import subprocess
 import sys
 import termios
-from typing import Any
 
 import pytest
 
-from tests.support import conditions, terminal
+from tests.support import conditions, fake_mic_kv, terminal
 from tiercast import errors, leases, transport
 from tiercast.api import base, kv
 from tiercast.common import limits
@@ -321,12 +320,12 @@ def test_exported_keys_are_imported_byte_for_byte(cli: terminal.Terminal, tmp_pa
     file.write_bytes(cli.written("kv", "export"))
     assert cli.system.request(Verb.KV_GET).after == leased.name
     absent = tuple(kv.Response(op="get") for _ in pairs)
-    cli.system.answers[Verb.KV_TXN] = [kv.Done(revision=9, responses=absent), PUT]
+    cli.system.answers[Verb.KV_TXN] = kv.Done(revision=9, responses=absent)
     done = cli.run("kv", "import", str(file))
     assert (done.exit, "3 new, 0 to be overwritten" in done.stderr) == (0, True)
-    put = cli.system.request(Verb.KV_TXN)
-    assert {one.key: one.value for one in put.success} == {coded(key): coded(pairs[key]) for key in pairs}
-    assert {one.number for one in put.compare} == {0}
+    put = cli.system.request(Verb.KV_STAGE)
+    assert {one.key: one.value for one in put.writes} == {coded(key): coded(pairs[key]) for key in pairs}
+    assert {one.revision for one in put.writes} == {0}
 
 
 @pytest.mark.parametrize(
@@ -350,15 +349,14 @@ def test_an_import_names_what_it_would_overwrite_and_asks(cli: terminal.Terminal
     lines = b'\xef\xbb\xbf{"key": "a", "value": "1"}\r\n\r\n{"key": "b", "value": "2"}\r\n'
     found = [Item(key="/kv/a", value="1", mod_revision=3), Item(key="/kv/b", value="old", mod_revision=4)]
     looked = kv.Done(revision=9, responses=tuple(kv.Response(op="get", items=(one,)) for one in found))
-    refused: Any = kv.Done(revision=9, succeeded=False)
-    cli.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
+    cli.system.answers |= {Verb.KV_TXN: looked, Verb.KV_STAGE: [fake_mic_kv.written(10), fake_mic_kv.CONFLICT]}
     result = cli.run("kv", "import", stdin=lines)
     assert (result.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in result.stderr) == (64, True)
     assert cli.run("kv", "import", "--dry-run", stdin=lines).exit == 0
-    assert not cli.system.request(Verb.KV_TXN).compare
+    assert Verb.KV_STAGE not in dict(cli.system.requests)
     assert cli.run("kv", "import", "--yes", stdin=lines).exit == 0
-    put = cli.system.request(Verb.KV_TXN)
-    assert [(one.key, one.number) for one in put.compare] == [(coded(b"/kv/b"), 4)]
+    put = cli.system.request(Verb.KV_STAGE)
+    assert [(one.key, one.revision) for one in put.writes] == [(coded(b"/kv/b"), 4)]
     changed = cli.run("kv", "import", "--yes", stdin=lines)
     assert (changed.exit, "changed a key during the import" in changed.stderr) == (4, True)
 

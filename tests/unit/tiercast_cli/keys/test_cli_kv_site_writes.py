@@ -1,7 +1,6 @@
 """`kv put --site`, `kv del --site` and `kv history --site`, and the authors of values by site."""
 
 import json
-import shlex
 
 import pytest
 
@@ -10,7 +9,7 @@ from tests.support import conditions, site_world, staged_world
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import limits
-from tiercast_cli.keys.settings import kv_readers, reader_text
+from tiercast_cli.keys.settings import reader_text
 
 pytestmark = pytest.mark.anyio
 BASE, SECTIONS, COUNTRIES = site_world.BASE, site_world.SECTIONS, staged_world.COUNTRIES
@@ -222,30 +221,6 @@ async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_sit
         await world.reach(1)
         assert "nothing was changed" not in (await kv(world, f"put till/{line}")).stderr
         assert cause in (await world.end()).cause
-
-
-@pytest.mark.parametrize(
-    ("line", "remedy"),
-    [
-        ("put till/tax 13", "del till/tax"),
-        ("put till/tills 13", "put till/tills 6"),
-        ("del till/tills", "put till/tills 6"),
-        ("put till/banner 13", "history till/banner"),
-        ("put till/tills 6", "history till/tills"),
-    ],
-)
-async def test_the_hint_after_a_rejection_undoes_only_this_write(world, monkeypatch, line, remedy):
-    monkeypatch.setattr(kv_readers, "_poll", lambda *_: (readers.Readers(revision=1, rejected=1), {}))
-    before = await world.at("b2")
-    done = await kv(world, f"{line} --site b2")
-    assert done.exit == 5, done
-    command = shlex.split(done.stderr.split("`")[-2])
-    monkeypatch.undo()
-    assert command == ["tiercast", "kv", *remedy.split(), "--site", "b2"]
-    await kv(world, "put till/tax 8 --site b3")
-    assert (await world.tiercast(*command[1:])).exit == 0
-    assert (await world.at("b3"))["tax"] == "8"
-    assert remedy.startswith("history") or await world.at("b2") == before
 
 
 async def test_a_put_mentions_an_invalid_site_only_if_it_is_its_own(world):

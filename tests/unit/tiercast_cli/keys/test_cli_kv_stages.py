@@ -2,6 +2,7 @@
 
 import json
 
+import anyio
 import msgspec
 import pytest
 from aetcd.rpc import rpc_pb2
@@ -13,8 +14,9 @@ from coordinator.settings import server_readers
 from coordinator.status.problems import of_site_values, of_staged_settings
 from coordinator.store import commands
 from tests.support import conditions, site_world, staged_world
-from tiercast.api import base, holds, kv, readers, staged_changes
+from tiercast.api import base, holds, kv, readers, site_values, staged_changes
 from tiercast.common import limits
+from tiercast_cli.console.output import printing
 from tiercast_cli.keys.settings import kv_readers, kv_stages
 from tiercast_core.propagation.keys import messages
 
@@ -26,11 +28,19 @@ WELCOME = ["Welcome", None, "Welcome", "Welcome", "Welcome"]
 WIDER = site_world.SCHEMA | {"properties": site_world.SCHEMA["properties"] | {"theme": {"type": "string"}}}
 
 
+def finish_at_once(console, _prefix, _wait, form, fields):
+    """The world's tills answer only the stages."""
+    printing.print_structured(console, form, msgspec.json.encode(fields))
+    return 0
+
+
 @pytest.fixture
 async def stopped(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(kv_stages, "RETURN_S", 0.0)
+    monkeypatch.setattr(kv_readers, "await_programs", finish_at_once)
     made = staged_world.World(monkeypatch)
+    made.skips_wait = lambda: False
     async with made.leader():
         await made.label(staged_world.COUNTRIES)
         assert (await made.kv_apply()).exit == 0
@@ -104,9 +114,9 @@ async def test_the_sites_whose_values_no_early_stage_can_try_are_named(world):
     assert "left for the last stage (with values that no earlier stage tries): b3, b4" in done.out.splitlines()
 
 
-async def test_a_replaced_pilot_is_named_and_require_pilot_writes_nothing(world):
+async def test_an_absent_pilot_stops_the_change_unless_it_may_be_replaced(world):
     world.offline = {"b1"}
-    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run")
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--no-require-pilot", "--dry-run")
     assert done.out.splitlines()[2:4] == [
         "stage 1 of 3 (site:b1, 0s): no site",
         "added to stage 1, to try values that would otherwise be untried: 1 site (b3)",
@@ -115,9 +125,8 @@ async def test_a_replaced_pilot_is_named_and_require_pilot_writes_nothing(world)
         "warning: no site of the stage site:b1 can try the change (offline: b1); b3 will try it instead" in done.stderr
     )
     for stages in ("site:b1,rest", "site:b3,site:b1,rest"):
-        done = await world.kv_apply(HELLO, SECTIONS, "--stages", stages, "--require-pilot")
+        done = await world.kv_apply(HELLO, SECTIONS, "--stages", stages)
         assert (done.exit, "offline: b1" in done.stderr, world.change) == (4, True, None)
-    assert (await world.kv_apply(HELLO, SECTIONS, "--stages", "1,rest", "--require-pilot")).exit == 64
     world.offline = set()
     assert (await world.kv_apply(HELLO, SECTIONS, *STAGES, "--require-pilot")).exit == 0
 
@@ -129,7 +138,7 @@ async def test_a_pilot_that_the_change_does_not_affect_is_replaced_with_a_warnin
 
 async def test_a_reader_sees_the_stages_and_can_neither_start_nor_abort(world):
     world.offline, world.user = {"b1"}, await world.account("ci", "kv:/kv/till/:r")
-    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--dry-run", "-o", "json")
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES, "--no-require-pilot", "--dry-run", "-o", "json")
     planned = json.loads(done.out)["staged"]
     assert (planned["stages"][0]["sites"], planned["left_for_last"]["offline"]) == (["b3"], ["b1"])
     assert (await world.kv_apply(HELLO, SECTIONS, *STAGES)).exit == 9
@@ -146,6 +155,7 @@ async def test_only_a_reader_of_the_whole_folder_sees_reasons_and_values(world):
     await conditions.eventually(lambda: "b1-a" in world.change.waits_for)
     status = (await world.tiercast("status")).out
     assert "settings in till/ by admin: stage 1 of 3, waiting for an answer from till on b1-a" in status
+    await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
     await world.start({"banner": WRONG})
     await world.end()
     log = await change_events.load_log(world.served.ctx)
@@ -153,7 +163,7 @@ async def test_only_a_reader_of_the_whole_folder_sees_reasons_and_values(world):
     events = (await world.tiercast("events", "--since", "1h")).out
     assert "staged change of till/ by admin: went back in stage 1 of 3: rejected by till on b1-a\n" in events
     world.user = await world.account("printer", "kv:/kv/till/printer/:r")
-    await world.call(V.KV_STAGED, staged_changes.ReadChange(prefix="till/printer/"), "not_allowed")
+    assert "unlucky" not in str(await world.call(V.KV_STAGED, staged_changes.ReadChange(prefix="till/printer/")))
     assert "unlucky" not in (await world.tiercast("kv", "readers", "till/printer/", "-o", "json")).out
 
 
@@ -163,8 +173,8 @@ async def test_only_a_reader_of_the_whole_folder_sees_reasons_and_values(world):
         (("--stages", "label:ring=pilot"), {}, 64),
         (("--stages", "rest,1"), {}, 64),
         (("--stages", ""), {}, 64),
-        (("--stage-time", "1s"), {}, 64),
-        (("--auto-revert",), {"prefix": "flags/new/"}, 4),
+        (("--urgent", "--stages", "1"), {}, 64),
+        (("--urgent", "--stage-time", "1s"), {}, 64),
     ],
 )
 async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, code):
@@ -174,17 +184,22 @@ async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, 
     assert (await world.store.scan(b"/kv")).items == before
 
 
-async def test_stages_need_a_published_folder_and_a_reporting_site(world):
+async def test_a_change_that_no_site_can_try_is_written_with_a_warning(world):
     world.offline = set(staged_world.BRANCHES)
-    assert "offline: b1, b3" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
-    await world.label(staged_world.COUNTRIES, publish=("flags/",))
-    assert "not published" in (await world.start({"banner": "Hello"}, code="refused"))["detail"]
-
-
-async def test_a_freeze_rejects_a_staged_change_and_other_applies_warn(world):
-    await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
-    assert (await world.kv_apply(HELLO, SECTIONS, "--auto-revert")).exit == 4
     done = await world.kv_apply(HELLO, SECTIONS)
+    assert (done.exit, "no program has tried" in done.stderr, (await world.values("till/"))["banner"]) == (
+        0,
+        True,
+        "Hello",
+    )
+
+
+async def test_a_freeze_rejects_a_staged_change_but_neither_a_dry_run_nor_an_urgent_one(world):
+    await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
+    done = await world.kv_apply(HELLO, SECTIONS)
+    assert (done.exit, "--urgent" in done.stderr) == (4, True)
+    assert (await world.kv_apply(HELLO, SECTIONS, "--dry-run", "--detailed-exitcode")).exit == 2
+    done = await world.kv_apply(HELLO, SECTIONS, "--urgent")
     assert (done.exit, "wait for the thaw" in done.stderr) == (0, True)
 
 
@@ -197,19 +212,16 @@ async def test_a_silent_pilot_times_out(world, monkeypatch):
     assert await world.everywhere("banner") == WELCOME
 
 
-@pytest.mark.parametrize("write", ["same value", "other key", "deletion", "apply", "empty apply", "other change"])
-async def test_any_other_write_ends_an_early_stage_and_fails_the_command(world, write):
+@pytest.mark.parametrize("write", ["same value", "urgent apply", "empty apply"])
+async def test_another_write_of_its_keys_ends_an_early_stage_and_fails_the_command(world, write):
     pause_at(world, "b1", banner="Hello")
     async with world.command(HELLO, SECTIONS, *STAGES) as results:
         await world.reach(1)
         assert await world.everywhere("banner") == ["Hello", *WELCOME[1:]]
         await {
             "same value": lambda: world.put("till/banner", "Welcome"),
-            "other key": lambda: world.put("till/printer/port", "usb1"),
-            "deletion": lambda: world.call(V.KV_DELETE, kv.Delete(key="till/tills")),
-            "apply": lambda: world.kv_apply(BASE, SECTIONS.replace("19", "7")),
+            "urgent apply": lambda: world.kv_apply(BASE, SECTIONS.replace("19", "7"), "--urgent"),
             "empty apply": lambda: world.kv_apply(BASE, SECTIONS),
-            "other change": lambda: world.start({"tills": "3"}),
         }[write]()
     await world.end()
     assert (results[0].exit, await world.everywhere("banner"), problems(world)) == (11, WELCOME, [])
@@ -219,7 +231,6 @@ async def test_any_other_write_ends_an_early_stage_and_fails_the_command(world, 
     ("values", "sections", "key", "count"),
     [
         ({"tills": "3"}, None, "tills", 1),
-        ({"banner": "Hello"}, None, "tills", 1),
         ({"banner": "Hello"}, None, "banner", 1),
         ({"tax": "7"}, {"site:b2": {"tills": "6"}}, "tax", 6),
     ],
@@ -237,19 +248,19 @@ async def test_an_urgent_fix_counts_only_the_sites_that_it_will_not_reach(world,
 @pytest.mark.parametrize(
     ("words", "ends"),
     [
-        ("put till/tills 5", True),
-        ("del till/tills", True),
-        ("del til --prefix --yes", True),
+        ("put till/tills 5 --urgent", True),
+        ("del til --prefix --yes --urgent", True),
+        ("put till/banner Hi --ttl 10m", True),
         ("put till/printer/port usb1 --ttl 10m", False),
         ("put flags/new 1", False),
     ],
 )
-async def test_a_plain_write_says_that_it_ends_a_staged_change(world, words, ends):
+async def test_an_immediate_write_says_that_it_ends_a_staged_change(world, words, ends):
     pause_at(world, "b1", banner="Hello")
     await world.start({"banner": "Hello"})
     await world.reach(1)
     done = await world.tiercast("kv", *words.split())
-    assert (done.exit, "till/ had a staged change" in done.stderr) == (0, ends)
+    assert (done.exit, "staged change" in done.stderr) == (0, ends)
     assert (await world.end() if ends else world.change).state == ("superseded" if ends else "running")
 
 
@@ -346,12 +357,12 @@ async def test_the_last_stage_takes_back_the_schema_and_the_sections_although_th
     pause_at(world, "b1", theme=WRONG)
     world.offline = {"b2", "b3", "b4", "b5"}
     changed = SECTIONS.replace("19", "7")
-    async with world.command(f"banner: Hi\ntheme: '{WRONG}'\n", changed, "--auto-revert", schema=WIDER) as results:
+    async with world.command(f"banner: Hi\ntheme: '{WRONG}'\n", changed, "--stages=rest", schema=WIDER) as results:
         await world.reach(1)
         assert await world.at("b5") == {"tax": "7", "banner": "Hi", "theme": WRONG}
         monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 1)
         pause_at(world, "")
-    assert (results[0].exit, "schema goes back too" in results[0].stderr) == (5, True)
+    assert results[0].exit == 5
     assert await world.at("b5") == {"tax": "19", "tills": "2", "banner": "Welcome"}
     assert await world.schemas("till/") == {"/kv/till/": site_world.SCHEMA}
     assert (await world.changes("till/banner"))[0] == ("Welcome", "(automatic revert)")
@@ -365,8 +376,10 @@ async def test_going_back_keeps_every_later_write(world):
     sections = {"label:country=de": {"tax": "7"}, "label:country=fr": {"tax": "8"}}
     await world.start({"banner": "Hi", "tills": None, "printer/paper": "A4"}, (), sections=sections)
     await world.reach(1)
-    later = "label:country=de: {tax: 7}\nlabel:country=fr: {tax: 9}\n"
-    assert (await world.kv_apply("banner: Hi\nprinter: {paper: A4}\n", later)).exit == 0
+    sections["label:country=fr"] = {"tax": "9"}
+    items = tuple(site_values.NewSection(selector=one, values=own) for one, own in sections.items())
+    later = site_values.SectionsChange(prefix="till/", sections=items)
+    await world.call(V.KV_TXN, kv.Txn(folder=await world.guard("till/"), sections=later))
     await world.put("till/banner", "Hi")
     await world.put("till/tills", "9")
     await world.call(V.KV_DELETE, kv.Delete(key="till/tills"))
@@ -441,53 +454,28 @@ async def test_a_problem_opens_if_the_earlier_schema_forbids_a_later_write(world
 
 
 async def test_a_program_that_already_rejected_cannot_stop_a_change(world):
-    assert (await world.kv_apply(BASE, SECTIONS.replace("20", WRONG))).exit == 0
+    assert (await world.kv_apply(BASE, SECTIONS.replace("20", WRONG), "--urgent")).exit == 0
     done = await world.kv_apply(HELLO, SECTIONS.replace("20", WRONG), *STAGES)
     assert (done.exit, "(not healthy): b3, b4" in done.out, "stays in the folder" in done.out) == (5, True, True)
     assert await world.everywhere("banner") == ["Hello", None, "Hello", "Hello", "Hello"]
 
 
 @pytest.mark.parametrize("options", [STAGES, ("--auto-revert", "--stage-time", "0s")])
-async def test_a_fix_passes_although_every_program_rejects_the_present_values(world, options):
+async def test_a_fix_is_written_at_once_if_every_program_rejects_the_present_values(world, options):
     await world.put("till/printer/port", WRONG)
     assert (await world.kv_apply(BASE, SECTIONS, *options, "--dry-run")).exit == 0
     done = await world.kv_apply(BASE, SECTIONS, *options)
-    assert (done.exit, "5 programs at 5 sites have accepted" in done.out) == (0, True)
+    assert (done.exit, world.change) == (0, None)
     assert await world.everywhere("printer/port") == [None] * 5
-
-
-async def test_a_fix_that_is_rejected_too_stops_at_the_pilot(world, monkeypatch):
-    monkeypatch.setattr(verdicts, "GRACE_S", 0.0)
-    await world.put("till/banner", WRONG)
-    done = await world.kv_apply(UNLUCKY.replace("2", "3"), SECTIONS, *STAGES)
-    awaited = "an acceptance by till on b1-a (the previous values were rejected too)"
-    assert (done.exit, done.out.splitlines()[-2:]) == (6, [
-        f"stage 1 of 3: timed out waiting for {awaited}: 13 is unlucky",
-        "went back at 1 site; 4 sites never received the change",
-    ])  # fmt: skip
-
-
-async def test_a_change_that_only_programs_without_a_veto_reject_stays_and_fails(world):
-    await world.put("till/printer/port", WRONG)
-    wrong = BASE + f"printer: {{paper: '{WRONG}'}}\n"
-    done = await world.kv_apply(wrong, SECTIONS, "--auto-revert", "--stage-time", "0s")
-    assert (done.exit, done.out.splitlines()[-3:-1]) == (5, [
-        "stage 1 of 1: rejected by till on b1-a and 4 other programs: 13 is unlucky",
-        "the change stays in the folder, because no failing program had confirmed the previous values",
-    ])  # fmt: skip
-    assert await world.everywhere("printer/paper") == [WRONG] * 5
-    history = await world.tiercast("kv", "history", "till/", "--prefix")
-    assert ["was written, but has failed: rej" in one for one in (history.stderr, *problems(world))] == [True, True]
-    assert ((await world.tiercast("kv", "abort", "till/")).exit, problems(world)) == (0, [])
 
 
 async def test_repeating_a_change_that_stayed_fails_until_the_programs_accept_it(world, monkeypatch):
     async def repeat():
-        return await world.kv_apply(wrong, SECTIONS, "--auto-revert", "--stage-time", "0s")
+        return await world.kv_apply(UNLUCKY, SECTIONS, "--stages", "rest", "--no-auto-revert")
 
-    await world.put("till/printer/port", WRONG)
-    wrong = f"{BASE}printer: {{paper: '{WRONG}'}}\n"
-    assert (await repeat()).exit == 5
+    assert ("stays in the folder" in (await repeat()).out, (await world.values("till/"))["banner"]) == (True, WRONG)
+    history = await world.tiercast("kv", "history", "till/", "--prefix")
+    assert ["was written, but has failed: rej" in one for one in (history.stderr, *problems(world))] == [True, True]
     codes = iter((5, 0))
     monkeypatch.setattr(kv_readers, "await_programs", lambda *_: next(codes))
     assert ((await repeat()).exit, len(problems(world))) == (5, 1)
@@ -499,4 +487,74 @@ async def test_a_rewind_can_be_staged(world):
     assert (await world.kv_apply(HELLO, SECTIONS)).exit == 0
     done = await world.tiercast("kv", "revert", "till/", "--prefix", "--to", str(before), "--yes", *STAGES)
     assert (done.exit, "stage 2 of 3" in done.out, await world.everywhere("banner")) == (0, True, WELCOME)
-    assert (await world.tiercast("kv", "revert", "till/banner", "--auto-revert")).exit == 64
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        f"put till/banner {WRONG}",
+        f"put till/banner {WRONG} --site b1",
+        "apply wrong.yaml till/ --yes",
+        "import wrong.jsonl --yes",
+        "revert till/banner",
+    ],
+)
+async def test_without_an_option_a_wrong_value_stops_at_one_site_and_a_revert_then_writes_nothing(world, words):
+    await anyio.Path("wrong.yaml").write_text(UNLUCKY)
+    await anyio.Path("wrong.jsonl").write_text(json.dumps({"key": "till/banner", "value": WRONG}))
+    await world.put("till/banner", WRONG)
+    await world.put("till/banner", "Welcome")
+    done = await world.tiercast("kv", *words.split())
+    assert (done.exit, "13 is unlucky" in done.out + done.stderr, "revision" in done.out) == (5, True, False), done
+    assert sum(any(WRONG in one.values() for one in seen) for seen in world.seen.values()) == 1
+    if "--site" not in words:
+        done = await world.tiercast("kv", "revert", "till/banner")
+        assert (done.exit, done.out, "has already gone back" in done.stderr) == (0, "", True), done
+    assert await world.everywhere("banner") == WELCOME
+
+
+async def test_a_staged_put_and_deletion_keep_their_output(world):
+    done = await world.tiercast("kv", "put", "till/banner", "Hello")
+    assert (done.exit, done.out) == (0, f"revision {world.change.revision}\n")
+    assert (done.stderr.startswith("trying the change"), "`kv apply`" in done.stderr) == (True, True)
+    done = await world.tiercast("kv", "del", "till/banner")
+    assert (done.exit, done.out, await world.everywhere("banner")) == (0, "1\n", [None] * 5)
+
+
+async def test_a_second_command_waits_for_the_first_and_plans_again(world):
+    pause_at(world, "b1", banner="Hello")
+    assert (await world.tiercast("kv", "put", "till/banner", "Hello", "--no-wait", *STAGES)).exit == 0
+    await world.reach(1)
+    asked = []
+    await_end = kv_stages.await_end
+
+    def resume(*arguments):
+        asked.append(world.change.state)
+        pause_at(world, "")
+        await_end(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kv_stages, "await_end", resume)
+        done = await world.kv_apply(BASE.replace("2", "3"), SECTIONS)
+    assert (done.exit, asked, "waiting until the change of till/ by admin" in done.stderr) == (0, ["running"], True), (
+        done
+    )
+    assert "till/banner: Hello -> Welcome" in done.out
+    assert [one.state for one in (world.change, *world.change.earlier)] == ["passed", "passed"]
+
+
+async def test_saved_stages_apply_to_a_put_until_they_are_removed(world):
+    assert "saved the stages" in (await world.kv_apply(BASE, SECTIONS, "--stages", "site:b4", "--save-stages")).stderr
+    assert (await world.tiercast("kv", "put", "till/banner", WRONG)).exit == 5
+    assert world.change.reached_sites == ["b4"]
+    assert (await world.kv_apply(BASE, SECTIONS, "--stages", "none", "--save-stages")).exit == 0
+    assert "trying" not in (await world.tiercast("kv", "put", "till/banner", "Hello")).stderr
+    assert (await world.kv_apply(HELLO, SECTIONS, "--save-stages")).exit == 0
+    assert "trying" in (await world.tiercast("kv", "put", "till/banner", "Hi")).stderr
+
+
+async def test_an_applied_folder_without_a_schema_can_be_reverted(world):
+    for value in ("1", "2"):
+        assert (await world.kv_apply(f"size: {value}", None, schema=None, prefix="plain/")).exit == 0
+    assert (await world.tiercast("kv", "revert", "plain/size")).exit == 0
+    assert (await world.values("plain/"))["size"] == "1"

@@ -4,7 +4,7 @@ import collections
 
 import pytest
 
-from tests.support import terminal
+from tests.support import fake_mic_kv, terminal
 from tiercast.api import base, kv, readers
 
 V = base.Verb
@@ -30,7 +30,7 @@ def cli(tmp_path):
 def wait(cli, states, *words):
     cli.system.answers |= {
         V.KV_SCHEMAS: kv.FolderSchemas(schemas=(kv.FolderSchema(prefix="/kv/app/", text="{}", owned=True),)),
-        V.KV_TXN: kv.Done(revision=50),
+        V.KV_STAGE: fake_mic_kv.written(50),
         V.KV_READERS: list(states),
         V.KV_DELIVERY: kv.Delivery(revision=50, confirmed=1),
     }
@@ -115,13 +115,13 @@ def test_a_wait_fails_if_all_programs_leave_without_confirming_unless_their_serv
 @pytest.mark.parametrize("was_reporting", [True, False])
 def test_a_client_that_has_ended_fails_a_write_only_if_it_was_reporting_at_the_time(cli, was_reporting):
     states = [listing(till(1, state, server="", is_unobserved=True)) for state in ("waiting", "silent")]
-    written = kv.Done(revision=50, is_followed=True, has_clients=was_reporting)
-    cli.system.answers |= {V.KV_PUT: written, V.KV_READERS: states}
+    written = fake_mic_kv.written(50, is_followed=True, has_clients=was_reporting)
+    cli.system.answers |= {V.KV_STAGE: written, V.KV_READERS: states}
     assert cli.run("kv", "put", "till/a", "1").exit == (5 if was_reporting else 0)
 
 
 def test_a_put_of_a_published_key_names_an_offline_server_and_keeps_its_output(cli):
-    cli.system.answers[V.KV_PUT] = kv.Done(revision=50, is_followed=True)
+    cli.system.answers[V.KV_STAGE] = fake_mic_kv.written(50, is_followed=True)
     cli.system.answers[V.KV_READERS] = listing(till(1, "unknown"), offline_servers=("n2",))
     done = cli.run("kv", "put", "flags/a", "1")
     assert (done.exit, done.out) == (0, "revision 50\n")
@@ -129,7 +129,7 @@ def test_a_put_of_a_published_key_names_an_offline_server_and_keeps_its_output(c
 
 
 def test_a_put_waits_only_on_request_if_the_coordinator_cannot_say_whether_programs_read_the_key(cli):
-    cli.system.answers |= {V.KV_PUT: kv.Done(revision=50), V.KV_READERS: listing(till(1, "rejected"))}
+    cli.system.answers |= {V.KV_STAGE: fake_mic_kv.written(50), V.KV_READERS: listing(till(1, "rejected"))}
     done = cli.run("kv", "put", "till/a", "1")
     assert (done.exit, "not waiting for programs" in done.stderr) == (0, True)
     assert cli.run("kv", "put", "till/a", "1", "--wait").exit == 5
@@ -137,7 +137,10 @@ def test_a_put_waits_only_on_request_if_the_coordinator_cannot_say_whether_progr
 
 @pytest.mark.parametrize("verb", [V.KV_READERS, V.KV_DELIVERY])
 def test_a_write_succeeds_although_the_token_may_not_ask_who_has_it(cli, verb):
-    cli.system.answers |= {V.KV_PUT: kv.Done(revision=50, is_followed=True), verb: base.Problem("not_allowed", "no")}
+    cli.system.answers |= {
+        V.KV_STAGE: fake_mic_kv.written(50, is_followed=True),
+        verb: base.Problem("not_allowed", "no"),
+    }
     done = cli.run("kv", "put", "till/a", "1")
     assert (done.exit, "could not be checked" in done.stderr) == (0, verb == V.KV_READERS)
 
@@ -162,3 +165,17 @@ def test_the_replica_that_has_rejected_the_values_comes_before_those_that_have_n
     done = wait(cli, [listing(*untried, till(3, "rejected", rejected=50, reason=REASON))])
     lines = [line.partition(",")[0] for line in done.out.splitlines() if " by till" in line]
     assert (done.exit, lines) == (5, ["rejected by till on b003-a", "skipped by till on b001-a"])
+
+
+def test_a_wait_says_how_many_replicas_are_done_and_which_has_the_turn(cli):
+    def replicas(done):
+        states = ["current"] * done + ["waiting"] * (3 - done)
+        return listing(
+            *(till(1, one, role=f"web{index}", awaits_turn=index > done) for index, one in enumerate(states))
+        )
+
+    done = wait(cli, [replicas(0), replicas(1), replicas(1), replicas(3)])
+    assert (done.exit, [line for line in done.stderr.splitlines() if "done" in line]) == (
+        0,
+        ["0 of 3 replicas done, web0 has the turn", "1 of 3 replicas done, web1 has the turn"],
+    )

@@ -1,0 +1,248 @@
+"""Submits the change of every command that writes keys, and follows it to its outcome.
+
+The coordinator decides whether a change is written at once or goes in stages. Ordinary keys take one request.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import click
+import msgspec
+
+from tiercast import errors
+from tiercast.api import kv, staged_changes
+from tiercast.common import key_names, limits
+from tiercast.connection import api_client
+from tiercast_cli.console import exits, options, session
+from tiercast_cli.console.output import printing
+from tiercast_cli.keys import kv_published, kv_requests
+from tiercast_cli.keys.settings import kv_stages
+
+_Request = Mapping[str, Any]
+_STAGE_OPTIONS: Final = options.combine(
+    click.option("--urgent", is_flag=True, help="Write at once, end a running change, and never go back."),
+    click.option(
+        "--stages",
+        metavar="1,10%,rest",
+        help="Choose who tries the change first. A stage is a number or a share of the sites, site:NAME, "
+        "label:KEY=VALUE or rest; `none` writes at once [default: the folder's saved stages, or 1,10%,rest].",
+    ),
+    click.option(
+        "--stage-time",
+        "stage_s",
+        type=options.Duration(),
+        help="Set how long the programs of a stage must stay healthy [default: the folder's saved time, or 30s].",
+    ),
+    click.option(
+        "--auto-revert/--no-auto-revert",
+        default=None,
+        help="Take the change back if a program fails with it in the last stage [default: take it back].",
+    ),
+    click.option(
+        "--require-pilot/--no-require-pilot",
+        default=None,
+        help="Exit with code 4 if no site of a site: or label: stage in --stages can try the change, instead of taking "
+        "another site [default: require it].",
+    ),
+)
+
+
+class Result(NamedTuple):
+    """What has become of a change."""
+
+    fields: dict[str, Any]
+    """Those of `kv.Done`, and `staged` for a staged change."""
+    code: int = exits.Exit.OK
+    is_running: bool = False
+
+
+@dataclasses.dataclass
+class Writer:
+    """Writes as the options of one command ask. None stands for an option that was not given."""
+
+    console: session.Session
+    wait: kv_requests.Wait | None
+    urgent: bool = False
+    stages: tuple[str, ...] | None = None
+    stage_s: float | None = None
+    auto_revert: bool | None = None
+    require_pilot: bool | None = None
+    is_outdated: bool = False
+    """Whether the coordinator has turned out to be of release 0.12.0, which stages a change only on request."""
+
+    @property
+    def names_stages(self) -> bool:
+        """Whether the command line asks for a staged change."""
+        return bool(self.auto_revert) or self.stages not in {None, staged_changes.NO_STAGES}
+
+    def reject_stages(self, cause: str) -> None:
+        if self.names_stages or self.stage_s is not None:
+            raise errors.UsageError(f"--stages, --stage-time and --auto-revert cannot be used with {cause}")
+
+    def local_wait_s(self) -> float | None:
+        """Return how long a write with `--local` waits. It must work offline, so it waits only on request."""
+        self.reject_stages("--local")
+        if (wait := self.wait) is not None and wait.min_programs:
+            raise errors.UsageError("--min-programs cannot be used with --local")
+        return wait.timeout_s if wait is not None and (wait.is_explicit or not wait.has_default_timeout) else None
+
+    def write(self, request: _Request) -> Result | None:
+        """Submit a change that does not depend on a plan, and follow it. Return None if its condition is false."""
+        while (found := self.submit(request)).running is not None:
+            self.await_end(found.running, found.expected_s)
+        return None if found.outcome == staged_changes.CONFLICT else self.follow(request, found)
+
+    def submit(self, request: _Request, *, is_dry_run: bool = False) -> staged_changes.Found:
+        """Send the fields of `staged_changes.NewChange` that do not come from the options."""
+        request = {**request, "writes": _limit_conditions(request["writes"])}
+        deadline, now = None, self.console.clock.monotonic
+        while (found := self._post(request, is_dry_run=is_dry_run)).outcome == staged_changes.COLLECTING:
+            if is_dry_run:
+                break
+            if deadline is None:
+                deadline = now() + found.expected_s + (self.wait or kv_requests.Wait()).timeout_s
+                self.console.message(
+                    "waiting for the programs to report after a restart or failover (up to "
+                    f"{kv_stages.format_estimate(found.expected_s)}); --urgent writes at once"
+                )
+            elif now() >= deadline:
+                raise errors.TimedOutError("nothing was written, because the list of programs is still incomplete")
+            self.console.sleep(kv_stages.POLL_S)
+        return found
+
+    def await_end(self, other: staged_changes.Change, expected_s: float = 0.0) -> None:
+        """Wait for the change of another command. Raises `TimedOutError` after an explicit timeout."""
+        kv_stages.await_end(self.console, other, expected_s, self._find_patience_s())
+
+    def follow(
+        self, request: _Request, found: staged_changes.Found, say: Callable[[str], None] | None = None
+    ) -> Result:
+        """Follow a change that the coordinator has accepted. `say` prints the stages, by default as messages."""
+        for warning in found.warnings:
+            self.console.message(f"warning: {warning}")
+        if found.done is not None:
+            return Result(msgspec.to_builtins(found.done))
+        change, say = found.change, say or self.console.message
+        assert change is not None, "a change that is not written at once is staged"
+        self.console.message(kv_stages.announce(change, found.expected_s))
+        writes = request.get("writes", ())
+        if "folder" not in request and len(writes) == 1 and writes[0]["value"] is not None:
+            self.console.message("hint: to change several keys in that time, put them into a file for `kv apply`")
+        kv_stages.print_stages(self.console, change, say)
+        if self.wait is None:
+            self.console.message(kv_stages.describe_continuation(change))
+        else:
+            limit_s = float("inf") if self.names_stages else found.expected_s + self._find_patience_s()
+            change = kv_stages.follow(self.console, change, say, limit_s)
+        is_running = change.state == staged_changes.RUNNING
+        code = exits.Exit.OK if is_running else kv_stages.exit_code(change)
+        responses = tuple(
+            kv.Response(op="put")
+            if one["value"] is not None
+            else kv.Response(op="delete", deleted=found.deleted if len(writes) == 1 else 1)
+            for one in writes
+        )
+        done = kv.Done(revision=change.revision, succeeded=not code, responses=responses, is_followed=True)
+        fields = msgspec.to_builtins(done) | {"staged": change, "revision": change.revision or None}
+        return Result(fields, code, is_running)
+
+    def finish(
+        self, prefix: str, result: Result, form: str, *, text: str | None = None, is_single: bool = False
+    ) -> int:
+        """Like `kv_published.finish_write`, but also for a change that has failed or is still running."""
+        if not (result.code or result.is_running):
+            return kv_published.finish_write(
+                self.console, prefix, self.wait, form, result.fields, text=text, is_single=is_single
+            )
+        printing.print_structured(self.console, form, msgspec.json.encode(result.fields))
+        return result.code
+
+    def _find_patience_s(self) -> float:
+        """The coordinator limits every stage, so only an explicit timeout ends a wait for it."""
+        return float("inf") if self.wait is None or self.wait.has_default_timeout else self.wait.timeout_s
+
+    def _post(self, request: _Request, *, is_dry_run: bool) -> staged_changes.Found:
+        path, chosen = "staged/plan" if is_dry_run else "staged", {"stages": self.stages, "stage_s": self.stage_s}
+        if not self.is_outdated:
+            flags = {"auto_revert": self.auto_revert is not False, "require_pilot": self.require_pilot is not False}
+            try:
+                return self._send(path, {**request, **chosen, **flags, "urgent": self.urgent}).as_(staged_changes.Found)
+            except errors.TiercastError as error:
+                is_rejected = exits.of_code(api_client.code_of(error)) is exits.Exit.USAGE
+                if not is_rejected or kv_requests.read_usage(self.console).decides_stages:
+                    raise
+            self.is_outdated = True
+            self.console.message(
+                "note: the coordinator is of an older release, which stages a change only with --stages or "
+                "--auto-revert; `kv put` and `kv del` wait only with --wait"
+            )
+        if request.get("save_stages"):
+            raise errors.RefusedError("the coordinator cannot save stages", hint="upgrade it, or omit --save-stages")
+        known = {name: request.get(name) for name in ("folder", "schema", "sections", "encoding")}
+        if self.names_stages:
+            old = {**known, **chosen, "writes": request["writes"], "require_pilot": self.require_pilot}
+            change = self._send(path, old).as_(staged_changes.Found).change
+            outcome = staged_changes.STAGED if change else staged_changes.CONFLICT
+            return staged_changes.Found(change=change, outcome=outcome)
+        if is_dry_run:
+            return staged_changes.Found(outcome=staged_changes.DIRECT)
+        done = self._send("txn", known | _to_transaction(request["writes"])).as_(kv.Done)
+        if not done.succeeded:
+            return staged_changes.Found(outcome=staged_changes.CONFLICT)
+        if known["folder"] is None and len(request["writes"]) == 1:  # it may be ordinary data, and must not wait
+            done = msgspec.structs.replace(done, is_followed=False)
+        return staged_changes.Found(outcome=staged_changes.DIRECT, done=done)
+
+    def _send(self, path: str, fields: _Request) -> api_client.Answer:
+        return kv_requests.post(self.console, path, {name: one for name, one in fields.items() if one is not None})
+
+
+def _limit_conditions(writes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The markers of types come last, and have a condition only as far as there is room."""
+    room = limits.KV_TXN_CONDITIONS
+    rest = (
+        {"key": one["key"], "value": one["value"]} if key_names.is_type_marker(one["key"]) else one
+        for one in writes[room:]
+    )
+    return [*writes[:room], *rest]
+
+
+def _to_transaction(writes: list[dict[str, Any]]) -> dict[str, object]:
+    return {
+        "compare": [
+            {"key": one["key"], "target": "mod", "number": one["revision"]} for one in writes if "revision" in one
+        ],
+        "success": [
+            {"op": "delete", "key": one["key"], "prefix": one.get("prefix", False)}
+            if one["value"] is None
+            else {"op": "put", "key": one["key"], "value": one["value"]}
+            for one in writes
+        ],
+    }
+
+
+def write_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Add the options for stages and for waiting. The command receives them as `writer`."""
+
+    @_STAGE_OPTIONS
+    @kv_published.wait_options
+    @functools.wraps(command)
+    def wrapped(*, stages: str | None, **arguments: Any) -> int:  # noqa: ANN401 the values of all options
+        given = {name: arguments.pop(name) for name in ("wait", "urgent", "stage_s", "auto_revert", "require_pilot")}
+        writer = Writer(session.current(), stages=None if stages is None else _parse_stages(stages), **given)
+        if writer.urgent:
+            writer.reject_stages("--urgent")
+            writer.stages = None
+        return command(writer=writer, **arguments)
+
+    return wrapped
+
+
+def _parse_stages(text: str) -> tuple[str, ...]:
+    from tiercast_core.document import rollout_settings  # noqa: PLC0415 an ordinary put does not need the document
+
+    if (stages := tuple(one.strip() for one in text.split(","))) != staged_changes.NO_STAGES:
+        rollout_settings.check_stages(stages)
+    return stages
