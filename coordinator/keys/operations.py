@@ -474,9 +474,7 @@ async def txn(
     free_bytes = limits.KV_PAGE_BYTES
     responses = []
     for operation, own, response in zip(operations, executed, results, strict=False):
-        responses.append(
-            _response(operation, response, arguments.encoding, free_bytes, hidden.get(own, 0) if hidden else 0)
-        )
+        responses.append(_response(operation, response, arguments.encoding, free_bytes, hidden.get(own, 0)))
         free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
     return kv_types.Done(
         revision=result.revision,
