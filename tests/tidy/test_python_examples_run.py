@@ -15,6 +15,7 @@ TESTS = {
 
 def test_each_page_with_python_examples_is_run_by_a_test():
     pages = [str(path.relative_to(manual.DOCS)) for path in manual.DOCS.rglob("*.md")]
+    pages.remove("design/testing.md")  # its example is a fragment of the simulation, not a user's program
     assert set(filter(manual.python_examples, pages)) == TESTS.keys()
     for page, test in TESTS.items():
         assert f'python_examples("{page}")' in (manual.DOCS.parent / "tests" / "integration" / test).read_text()
