@@ -46,11 +46,14 @@ def note_folder(ctx: context.RequestContext, folder: str) -> None:
 
 
 async def _read_remembered(ctx: context.RequestContext) -> frozenset[str]:
+    """Release 0.12.0 stores no list. After it, the folders that have a history stand for those that programs read."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
     reports = ctx.component(Reports)
     if reports.remembered is None:
-        item = await ctx.store.get(keys.KV_FOLLOWED)
+        await ctx.kv.load_schemas()
+        item, known = await ctx.store.get(keys.KV_FOLLOWED), frozenset(map(bytes.decode, ctx.kv.owned.recorded))
         if reports.remembered is None:
-            reports.remembered = msgspec.json.decode(item.value if item else b"[]", type=frozenset[str])
+            reports.remembered = known if item is None else msgspec.json.decode(item.value, type=frozenset[str])
     return reports.remembered
 
 

@@ -148,7 +148,11 @@ class Leadership:
             factor = lease_factor(store)
             lease = await store.grant(factor * limits.LEASE_TTL_S)
             guards = (_compare_unchanged(keys.TERM, item), _compare_unchanged(keys.LEASE, leased))
-            puts = (commands.put(keys.TERM, value), commands.put(keys.LEASE, value, lease=lease))
+            puts: tuple[commands.Put, ...] = (
+                commands.put(keys.TERM, value),
+                commands.put(keys.LEASE, value, lease=lease),
+            )
+            puts += (commands.put(keys.KV_FOLLOWED, b"[]"),) if item is None else ()  # a new store has had no client
             if await _try_acquire(store, commands.Txn(guards, puts), value):
                 leader = cls(store, means.clock, entry, await store.open_session())
                 await leader._record_lease(lease, begun, factor)

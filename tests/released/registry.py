@@ -17,6 +17,7 @@ from coordinator.auth import accounts, login_limits, sso
 from coordinator.keys.outbox import failures as outbox_failures
 from coordinator.keys.outbox import former_prefixes
 from coordinator.keys.outbox import senders as outbox_senders
+from coordinator.keyspace import owned_folders
 from coordinator.keyspace.stages import record as staged_record
 from coordinator.releases.artifacts import catalogue
 from coordinator.releases.revisions import reverts
@@ -195,6 +196,8 @@ _MSGPACK: dict[str, Any] = {
     "sections of a folder": tuple[site_values.NewSection, ...],
     "site table of a folder": site_table.Stored,
     "staged change of a folder": staged_record.Record,
+    "saved stages of a folder": owned_folders.Defaults,
+    "folders that clients read": frozenset[str],
     "entry in a key's history": key_history.Entry,
     "version of a section in the history": key_history.SectionVersion,
     "deletion in the history of keys": key_history.Deletion,

@@ -2,7 +2,8 @@
 of roles and `kv exec`, the agents' tables, the choice of sites, the start of a stage and its verdict.
 
 Each site has one program, with one unrelated crash a day and one lasting fault a year. Programs without such a fault
-behave alike, so two of them stand for the others of their stage.
+behave alike, so two of them stand for the others of their stage. A batch worker also ends by itself after each run,
+and a pilot may lose its connection.
 
     python -m tests.simulation.stage_verdicts SEEDS
 """
@@ -21,13 +22,14 @@ from coordinator.keyspace.stages import observations, record, selection, starts,
 from coordinator.settings.staged import controller
 from tiercast.api import readers, staged_changes
 from tiercast.common import limits
-from tiercast_core.propagation.keys import reader_table
+from tiercast_core.propagation.keys import program_hosts, reader_table
 from tiercast_core.settings import settings_fallback
 
 FOLDER, OLD, NEW, WALL = "/kv/till/", 1, 2, 1e9
 DAY_S, HORIZON_S, START_TIMEOUT_S, RESTART_S = 86_400.0, 3600.0, 60.0, 1.0
 SIZES = 100, 1000
 KINDS = "role with settings", "kv exec", "library in a role", "library"
+BATCHES_S = 5.0, 20.0, 45.0, 100.0, 200.0, 400.0
 Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
 VALUES = {revision: Values({"TAX": str(revision)}, revision) for revision in (OLD, NEW)}
 
@@ -48,7 +50,8 @@ GOOD = Behaviour()
 class Program:
     """One site's program, with the table of its server agent."""
 
-    def __init__(self, site, kind, behaviour, rng, faults):
+    def __init__(self, site, kind, behaviour, rng, faults, batch_s=math.inf):
+        self.batch_s, self.end_at, self.causes = batch_s, math.inf, []
         self.site, self.behaviour, self.rng = site, behaviour, rng
         self.is_role, self.is_restarted = "role" in kind, kind in KINDS[:2]
         self.start_s = rng.choice((1.0, 5.0, 27.0))
@@ -83,6 +86,8 @@ class Program:
             elif now >= min([self.exit_at, *self.crashes]):
                 self.crashes = [at for at in self.crashes if at > now]
                 self._fail(now)
+            elif now >= self.end_at:
+                self._end_run(now)
             elif now >= self.renamed_at:
                 self.name, self.renamed_at = "checkout", math.inf
             elif now >= self.replica_at:
@@ -92,7 +97,7 @@ class Program:
             self._report(now)
 
     def _find_next_event(self):
-        own = self.start_at, self.ready_at, self.exit_at, self.report_at, self.renamed_at, self.replica_at
+        own = self.start_at, self.ready_at, self.exit_at, self.end_at, self.report_at, self.renamed_at, self.replica_at
         due = (self.fallback.due_at, self.fallback.restart_at) if self.is_restarted else ()
         return max(self.now, min((*own, *due, *self.crashes)))
 
@@ -106,6 +111,7 @@ class Program:
         self.pid += not self.is_restarted
         self.start_at, self.ready_since, self.ready_at = math.inf, None, now + self.start_s
         self.exit_at = max(self.broken_at, now + 0.5)
+        self.end_at = self.ready_at + self.batch_s * self.rng.uniform(0.8, 1.2) if self.batch_s < math.inf else math.inf
         if is_new and self.behaviour.hangs:
             self.ready_at = math.inf
         elif is_new and self.behaviour.rejects and self.is_restarted:
@@ -118,10 +124,17 @@ class Program:
         self.fallback.on_stop(now)
         self._start(now)
 
-    def _fail(self, now):
+    def _end_run(self, now):
+        self._report(now, closed=True)
+        self._fail(now, program_hosts.COMPLETED)
+        self.start_at = now + self.rng.choice((RESTART_S, 10.0))
+
+    def _fail(self, now, cause="signal 9"):
         if self.start_at < math.inf:  # nothing runs that could crash
             return
         self.failures.append(now)
+        self.causes.append(cause)
+        self.end_at = math.inf
         if self.is_restarted:
             self.fallback.on_failure("the program has failed", now)
         else:
@@ -152,12 +165,12 @@ class Program:
             return {"revision": OLD, "rejected": NEW, "reason": "the value is invalid"}
         return {"revision": OLD if self.revision == NEW and self.behaviour.hangs else self.revision}
 
-    def _report(self, now):
+    def _report(self, now, *, closed=False):
         self.now, self.report_at, self.number = now, now + readers.REPORT_S, self.number + 1
         if self.is_restarted or self.start_at == math.inf:
             ack = readers.Ack(
                 prefix=FOLDER, id=str(self.pid), number=self.number, program="till", pid=self.pid, keys=1,
-                role=self.name if self.is_role else "", **self._describe_settings(),
+                role=self.name if self.is_role else "", closed=closed, **self._describe_settings(),
             )  # fmt: skip
             self.key = self.table.report("0", ack, now)
 
@@ -174,6 +187,7 @@ class Program:
                 "role_health": "healthy" if is_ready else "progressing",
                 "ready_s": now - self.ready_since if is_ready else None,
                 "failed_ago_s": tuple(now - at for at in self.failures[-10:]),
+                "failure_causes": tuple(self.causes[-10:]),
             }
         else:
             found += self.table.find_ended(FOLDER, now)
@@ -183,7 +197,9 @@ class Program:
 @functools.cache
 def plan(sites):
     differences = {f"b{number}": frozenset({selection.Difference(b"tax", b"2", "")}) for number in range(sites)}
-    return differences, selection.choose(("1", "10%", "rest"), dict.fromkeys(differences, ()), differences, differences)
+    return differences, selection.choose(
+        staged_changes.STAGES, dict.fromkeys(differences, ()), differences, differences
+    )
 
 
 def draw_faults(rng):
@@ -194,17 +210,22 @@ def draw_faults(rng):
 
 
 class Change:
-    """One change in the stages `1,10%,rest`."""
+    """One change in the default stages."""
 
-    def __init__(self, seed, sites, draw_behaviour, stage_s=staged_changes.STAGE_S, simulated_stages=3):
+    def __init__(
+        self, seed, sites, draw_behaviour, stage_s=staged_changes.STAGE_S, simulated_stages=3, *, is_batch=False
+    ):
         rng, (self.differences, planned) = random.Random(seed), plan(sites)
         self.kind, self.programs, stages = KINDS[seed % len(KINDS)], {}, []
+        self.offline, batch_s = set(), math.inf
+        if is_batch:  # only a program that reads the keys itself can end without being restarted for that
+            self.kind, batch_s = KINDS[2 + seed % 2], rng.choice(BATCHES_S)
         behaviour = draw_behaviour(rng, max(stage_s, limits.PROBATION_S) if self.kind in KINDS[:2] else stage_s)
         for number, stage in enumerate(planned):
             faults = {site: draw_faults(rng) for site in stage.sites if number < simulated_stages}
             own = [site for site, (crashes, broken_at) in faults.items() if crashes or broken_at < HORIZON_S]
             own = tuple(dict.fromkeys((*list(faults)[:2], *own)))
-            self.programs |= {site: Program(site, self.kind, behaviour, rng, faults[site]) for site in own}
+            self.programs |= {site: Program(site, self.kind, behaviour, rng, faults[site], batch_s) for site in own}
             stages.append(msgspec.structs.replace(stage, sites=own))
         change = staged_changes.Change(prefix=FOLDER, stages=tuple(stages), stage_s=stage_s, started=WALL)
         self.record, self.now = record.Record(change, 1, 0, False), 0.0
@@ -212,14 +233,15 @@ class Change:
         self.poll_s = [max(2.0, count / controller.SERVERS_PER_S) for count in reached]
 
     def observe(self, sites):
-        self.now += self.poll_s[self.record.change.stage - 1]
+        later = len(self.record.change.stages) - self.record.change.stage  # a replacement adds an early stage
+        self.now += self.poll_s[max(0, len(self.poll_s) - 1 - later)]
         assert self.now < HORIZON_S, "a change has outlasted all its deadlines"
         programs = [self.programs[site] for site in sites]
         for one in programs:
             one.run_until(self.now)
-        found = [reader for one in programs for reader in one.list_readers(self.now)]
+        found = [reader for one in programs if one.site not in self.offline for reader in one.list_readers(self.now)]
         roles = {(one.site, one.name): observations.Role("till") for one in programs if one.is_role}
-        return observations.Observation(self.now, found, roles=roles)
+        return observations.Observation(self.now, found, self.offline, offline_sites=self.offline, roles=roles)
 
     def begin_stage(self):
         """Return a verdict if the stage cannot begin."""
@@ -242,25 +264,35 @@ class Change:
             pass
         return verdict
 
-    def run(self, last_stage):
+    def run(self, last_stage, *, loses_pilot=False):
         """Return the verdict that has ended the change, or that of `last_stage`."""
-        for number in range(1, last_stage + 1):
-            self.record = self.record.with_change(stage=number, is_delivered=False)
-            if (verdict := self.begin_stage() or self.run_stage()).kind is not verdicts.Kind.PASS:
-                break
-        return verdict
+        while True:
+            number = self.record.change.stage
+            if (verdict := self.begin_stage()) is None:
+                self.offline |= set(self.record.change.reached_sites) if loses_pilot and number == 1 else set()
+                verdict = self.run_stage()
+            if verdict.kind is verdicts.Kind.REPLACE:
+                change = selection.replace_pilots(self.record.change, verdict.sites, self.differences, self.offline)
+                self.record, last_stage = msgspec.structs.replace(self.record, change=change), last_stage + 1
+            elif verdict.kind is not verdicts.Kind.PASS or number == last_stage or self.record.change.is_in_last_stage:
+                return verdict
+            else:
+                self.record = self.record.with_change(stage=number + 1, is_delivered=False)
 
 
-def count_returns(seeds, sites, stage_s=staged_changes.STAGE_S):
+def count_returns(seeds, sites, stage_s=staged_changes.STAGE_S, *, is_batch=False, loses_pilot=False):
     """Return how many good changes go back."""
-    kinds = (Change(seed, sites, lambda *_: GOOD, stage_s).run(3).kind for seed in seeds)
+    changes = (Change(seed, sites, lambda *_: GOOD, stage_s, is_batch=is_batch) for seed in seeds)
+    kinds = (one.run(3, loses_pilot=loses_pilot).kind for one in changes)
     return sum(kind in {verdicts.Kind.FAIL, verdicts.Kind.TIME_OUT} for kind in kinds)
 
 
-def count_passes(seeds, sites, draw_behaviour):
-    """Return how many wrong changes pass their first stage."""
-    changes = (Change(seed, sites, draw_behaviour, simulated_stages=1) for seed in seeds)
-    return sum(one.run(1).kind is verdicts.Kind.PASS for one in changes)
+def count_passes(seeds, sites, draw_behaviour, *, is_batch=False, loses_pilot=False):
+    """Return how many wrong changes pass their first stage, or the one that replaces it."""
+    changes = (
+        Change(seed, sites, draw_behaviour, simulated_stages=1 + loses_pilot, is_batch=is_batch) for seed in seeds
+    )
+    return sum(one.run(1, loses_pilot=loses_pilot).kind is verdicts.Kind.PASS for one in changes)
 
 
 def draw_certain_failure(rng, run_s):
@@ -281,6 +313,7 @@ def measure(seeds):
     yield "good changes that go back", [count_returns(seeds, sites) / len(seeds) for sites in SIZES]
     few = seeds[: len(seeds) // 5]  # long stages take long to simulate
     yield "the same with a stage time of 5 minutes", [count_returns(few, sites, 300.0) / len(few) for sites in SIZES]
+    yield "the same with batch workers", [count_returns(few, sites, is_batch=True) / len(few) for sites in SIZES]
     for name, draw in WRONG.items():
         yield f"{name} that pass", [count_passes(seeds, sites, draw) / len(seeds) for sites in SIZES]
 

@@ -20,3 +20,21 @@ def test_few_good_changes_go_back(numbers, sites, target):
 
 def test_no_change_that_always_fails_at_the_pilot_passes_its_first_stage(numbers):
     assert stage_verdicts.count_passes(numbers, 100, stage_verdicts.draw_certain_failure) == 0
+
+
+def test_few_good_changes_of_batch_workers_go_back(numbers):
+    few = numbers[: len(numbers) // 2]
+    assert stage_verdicts.count_returns(few, 100, is_batch=True) <= 0.01 * len(few)
+
+
+def test_a_batch_worker_stops_a_change_that_it_rejects_or_cannot_start_with(numbers):
+    def draw(rng, _run_s):
+        return rng.choice((stage_verdicts.Behaviour(rejects=True), stage_verdicts.Behaviour(crashes_after_s=0.0)))
+
+    assert stage_verdicts.count_passes(numbers[: len(numbers) // 4], 100, draw, is_batch=True) == 0
+
+
+def test_a_pilot_that_disconnects_neither_takes_a_good_change_back_nor_lets_a_wrong_one_pass(numbers):
+    few = numbers[: len(numbers) // 10]
+    assert stage_verdicts.count_returns(few, 100, loses_pilot=True) <= 0.01 * len(few)
+    assert stage_verdicts.count_passes(few, 100, stage_verdicts.draw_certain_failure, loses_pilot=True) == 0

@@ -9,7 +9,7 @@ Invariants:
 - One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
   same fault with the previous values.
 - An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
-- The deadline moves once for a suspect, once for `restart_when`, and once for each replica that has waited for a turn.
+- The deadline moves once for a suspect, a batch worker and `restart_when`, and for each replica that awaits a turn.
 """
 
 import collections
@@ -25,6 +25,7 @@ from coordinator.keyspace.stages import baselines, observations, record
 from tiercast.api import readers, staged_changes
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
+from tiercast_core.propagation.keys import program_hosts
 from tiercast_core.settings import turn_progress
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
@@ -101,6 +102,8 @@ class StageEvaluator:
         self._deadline = now + self._stage_s + GRACE_S
         self._extensions_s: dict[Status, float] = {}
         self._accepted_at: dict[object, float] = {}
+        self._confirmed_at: dict[record.Witness, float] = {}
+        """When a program that restarts often was first seen to run with the change."""
         self._queued: dict[object, bool] = {}
         """For each replica that has waited for a turn, whether it has finished the turn."""
         self._listed_at = math.inf
@@ -201,7 +204,9 @@ class StageEvaluator:
     def _find_second_failure(self, processes: Iterable[readers.Reader], now: float) -> Verdict | None:
         for one in processes:
             pairs = itertools.pairwise(self._find_failures(one, now))
-            if any(second - first <= baselines.REPEAT_S for first, second in pairs):
+            # A batch worker with long runs has not shown its habit yet.
+            is_ordinary = one.failure_causes and set(one.failure_causes[-2:]).issubset(program_hosts.ORDINARY_ENDS)
+            if any(second - first <= (SUSPECT_S if is_ordinary else baselines.REPEAT_S) for first, second in pairs):
                 reason = one.reason or one.failure_causes[-1]
                 return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", reason)
         return None
@@ -238,11 +243,18 @@ class StageEvaluator:
     def _allow_for_restarts(
         self, witness: record.Witness, status: Status, processes: list[readers.Reader], now: float
     ) -> Status:
-        """A program that restarted often must still show a run, unless it goes on restarting."""
+        """A program that restarted often must still show a run. If it goes on restarting, short runs that span the
+        probation take the place of that run.
+        """
+        if any(one.state == readers.CURRENT and not _find_obstacle(one) for one in processes):
+            self._confirmed_at.setdefault(witness, now)
         restarts = ((one, age_s) for one in processes for age_s in (*one.failed_ago_s, *one.replaced_ago_s))
         has_restarted = any(now - age_s >= self._delivered_at[one.site] for one, age_s in restarts)
         is_between_runs = status is Status.MISSING and (has_restarted or witness.digest in self._crashing)
         is_usual = is_between_runs or (has_restarted and status in {Status.UNREADY, Status.RESTARTED})
+        has_lasted = now - self._confirmed_at.get(witness, math.inf) >= max(self._stage_s, self._change.probation_s)
+        if is_usual and has_lasted and has_restarted and not self._is_last:
+            return Status.PASSED
         return Status.RESTLESS if is_usual else status
 
     def _is_suspect(self, witness: record.Witness, one: readers.Reader, best: Status, now: float) -> bool:
@@ -280,6 +292,8 @@ class StageEvaluator:
             own = programs.get(witness.digest, [])
             if status is Status.SUSPECT:
                 self._extensions_s[status] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
+            elif status is Status.RESTLESS and not self._is_last:
+                self._extensions_s[status] = baselines.REPEAT_S - GRACE_S  # its next run may begin this late
             elif status is Status.POSTPONED:
                 give_up_s = max(seen.role_of(one).give_up_s for one in own)
                 self._extensions_s[status] = max(give_up_s, self._extensions_s.get(status, 0.0))

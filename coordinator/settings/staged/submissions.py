@@ -160,6 +160,8 @@ class _Submission:
             done = await operations.txn(ctx, self._caller, _to_transaction(request), records)
         if not done.succeeded:
             return _CONFLICT
+        if found.outcome == staged_changes.UNREAD and done.is_followed is msgspec.UNSET:  # known despite a failover
+            done = msgspec.structs.replace(done, is_followed=False)
         is_ordinary = found.outcome == staged_changes.UNREAD and not request.folder
         ended = () if is_ordinary or done.repeated else await self._outdate_changes()
         change = staged_changes.Change(prefix="", state=staged_changes.PASSED, revision=done.revision)
