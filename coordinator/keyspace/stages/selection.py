@@ -5,6 +5,8 @@ Invariants:
 - An early stage has only sites whose values change, and whose programs can show whether the change works.
 - The first stage tries every new value of the base and of a `label:` section that any such site gets. It
   also tries those of `site:` sections, if that takes few further sites.
+- By default, the second stage has one site for each common label that the first stage lacks, because a value can be
+  wrong only for the hardware or the country that a label stands for.
 """
 
 import collections
@@ -25,6 +27,7 @@ from tiercast_core.document import rollout_settings
 OWN_SITES: Final = 2  # that the first stage may add for their own values, or a tenth of all sites if that is more
 UNTRIED: Final = "with values that no earlier stage tries"
 _SITE_FIELDS: Final = "sites", "added"
+LABEL_SITES: Final = 5  # that the second stage may have for their labels, or its own size if that is more
 
 
 class Difference(NamedTuple):
@@ -69,6 +72,7 @@ def choose(
     differences: Differences,
     ready: Collection[str],
     impaired: Collection[str] = (),
+    labels: Mapping[str, Collection[str]] | None = None,
 ) -> tuple[staged_changes.Stage, ...]:
     """Return the stages, of which the last has all other sites that change. `matches` has the named selectors of every
     site that gets the folder. A stage takes `impaired` sites only if it has no `ready` one, so that a broken program
@@ -81,7 +85,9 @@ def choose(
         if selector[0].isdigit():
             number = int(selector.removesuffix("%"))
             total = math.ceil(len(differences) * number / 100) if selector.endswith("%") else number
-            chosen = _spread(left, differences, max(0, total - len(taken)))
+            count, is_second = max(0, total - len(taken)), len(stages) == 1
+            new, proven = _cover_labels(left, labels, taken, count) if labels and is_second else ([], left)
+            chosen = new + _spread(proven, differences, max(0, count - len(new)))
         elif any(selector in own for own in matches.values()):
             named = [site for site in sorted(differences) if selector in matches[site]]
             qualified = [site for site in named if site in ready] or [site for site in named if site in impaired]
@@ -184,6 +190,21 @@ def _cover(sites: Iterable[str], differences: Differences, chosen: Iterable[str]
             tried |= differences[site]
             added.append(site)
     return added
+
+
+def _cover_labels(
+    sites: Collection[str], labels: Mapping[str, Collection[str]], pilots: Collection[str], count: int
+) -> tuple[list[str], Collection[str]]:
+    """Return sites that try the labels which several sites have and no pilot has, and the sites without such labels."""
+    tried = {label for site in pilots for label in labels.get(site, ())}
+    sizes = collections.Counter(label for site in sites for label in labels.get(site, ()) if label not in tried)
+    own = {site: frozenset(label for label in labels.get(site, ()) if sizes[label] > 1) for site in sites}
+    kinds, covered, added = {kind: site for site, kind in reversed(own.items()) if kind}, set[str](), list[str]()
+    while (open_kinds := [kind for kind in kinds if kind - covered]) and len(added) < max(LABEL_SITES, count):
+        best = max(open_kinds, key=lambda kind: (-len(kind & covered), sum(sizes[label] for label in kind - covered)))
+        covered |= best
+        added.append(kinds[best])
+    return added, [site for site in sites if not own[site]]
 
 
 def _cover_own(sites: Iterable[str], differences: Differences, chosen: Iterable[str]) -> list[str]:

@@ -152,7 +152,11 @@ class Planner:
         ready, impaired = baseline.sites(_Condition.READY), baseline.sites(*baselines.IMPAIRED)
         if not (qualified := differences.keys() & ready or differences.keys() & impaired):
             qualified = impaired = differences.keys() & baseline.settling
-        stages = await anyio.to_thread.run_sync(selection.choose, selectors, matches, differences, ready, impaired)
+        sites = {} if options.has_own_stages else site_changes.audience(self._ctx, self._folder).sites
+        labels = {str(name): site.labels for name, site in sites.items()}
+        stages = await anyio.to_thread.run_sync(
+            selection.choose, selectors, matches, differences, ready, impaired, labels
+        )
         first = stages[0]
         for selector, text in self._find_absent_pilots(stages, conditions).items():
             replacement = f"{wording.listing(first.added)} will try it instead"

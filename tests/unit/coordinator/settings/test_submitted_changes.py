@@ -88,7 +88,7 @@ async def test_a_value_that_does_not_change_is_written_at_once(world):
 
 async def test_a_put_without_a_schema_goes_in_stages_and_starts_a_history(world):
     found = await submit(world, {"till/banner": "Hello"})
-    assert (found.outcome, sites(found.change)) == ("staged", [["b1"], ["b2", "b3", "b4", "b5", "central"]])
+    assert (found.outcome, sites(found.change)) == ("staged", [["b1"], ["b3"], ["b2", "b4", "b5", "central"]])
     assert (await finish(world), await world.everywhere("banner")) == ("passed", ["Hello"] * 5)
     assert await world.changes("till/banner") == [("Hello", "admin"), ("Welcome", "")]
 
