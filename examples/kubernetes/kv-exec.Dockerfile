@@ -10,6 +10,10 @@
 #
 #   readinessProbe: {exec: {command: [test, -e, /dev/shm/ready]}, periodSeconds: 2, failureThreshold: 1}
 #
+# A liveness probe must outlast a turn with a wrong value, which takes two attempts and a return, of up to 60 s each:
+#
+#   livenessProbe: {httpGet: {path: /health, port: 8080}, periodSeconds: 10, failureThreshold: 24}
+#
 # Change the check below to suit your program and image. The cache in /dev/shm outlasts the container, but not its pod.
 ARG APP=debian:13-slim
 FROM python:3.13-slim AS installer
