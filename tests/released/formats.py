@@ -27,7 +27,7 @@ HOW_TO_ADD = (
 )
 _LAST_FIELD = re.compile(r"(\.\w+|\[\d+\]\w+)$")
 _CODECS: dict[str, Any] = {"msgpack": msgspec.msgpack, "json": msgspec.json}
-WITH_REMOVED_FIELDS = ("answer cfg.basis", "answer cfg.status", "events of MIC")
+WITH_REMOVED_FIELDS = ("answer cfg.basis", "answer cfg.status", "answer kv.readers", "events of MIC")
 
 
 def released(release: releases.Release = releases.V0_1) -> dict[str, Any]:

@@ -34,7 +34,7 @@ CORRECTIONS: tuple[Correction, ...] = (
     Correction(_UNDO, (*_APPLIED, "policy", 3), _KEEP_ONE | {"origin": "kind"}, _TURNS),
     Correction(_UNDO, (*_APPLIED, "restarts", 0), {"keep": 1, "interrupted": ["b"]}, _TURNS),
 )
-REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5")
+REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5", "outdated_servers")
 """The fields that responses no longer have. None of them was stored."""
 CHANGED_DEFAULTS = {
     ".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true",

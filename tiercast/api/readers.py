@@ -16,6 +16,7 @@ INVALID_SITE = "invalid_site"
 STATES = (REJECTED, CALLBACK_FAILED, WAITING, FAILED, BASE, INVALID_SITE, DOWN, SILENT, UNKNOWN, CURRENT)
 """The states of a program, in the order in which they need attention. `Readers` describes and counts each of them."""
 
+OVERRIDDEN = 16  # keys in one report; those that have changed last come first
 TURN_S = 600.0  # a replica that has vanished during its turn, perhaps because of the values, keeps the turn this long
 
 _Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
@@ -118,6 +119,10 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """If the program takes its settings while it runs, the revision of a staged change for which it asks for a turn."""
     has_waited: bool = False
     """Whether a coordinator has responded that another process goes first with that change."""
+    overridden: Annotated[dict[_Name, int | None], msgspec.Meta(max_length=OVERRIDDEN)] = {}
+    """The keys whose variables the program's environment already has. Each comes with the revision at which the program
+    has last seen it change, or 0. With null instead, the variable has the key's value anyway.
+    """
 
     @property
     def awaits_turn(self) -> bool:
@@ -195,6 +200,13 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """Whether only further reports can show that the process still runs, because neither its connection nor a server
     agent would notice its end.
     """
+    overridden: tuple[tuple[str, int | None], ...] | msgspec.UnsetType = msgspec.UNSET
+    """The keys that an inherited variable overrides, if there are any, as in `Ack`."""
+
+    def list_ignored(self, since: int = 0, key: str = "") -> list[str]:
+        """Return the keys whose values the program does not get, if they have changed since a revision or are `key`."""
+        own = self.overridden or ()
+        return [name for name, at in own if at is not None and (at >= since or self.prefix + name == key)]
 
 
 class Readers(msgspec.Struct, frozen=True, kw_only=True):
@@ -227,8 +239,6 @@ class Readers(msgspec.Struct, frozen=True, kw_only=True):
     offline_servers: tuple[str, ...] = ()
     offline_sites: tuple[str, ...] = ()
     """The sites whose servers are all in `offline_servers`."""
-    outdated_servers: tuple[str, ...] = ()
-    """Reserved, and always empty."""
     base: int = 0
     """The clients of the coordinator at a site with its own values. They read the base, and count in no other state."""
     invalid_sites: dict[str, tuple[site_values.InvalidSites, ...]] = {}

@@ -74,6 +74,8 @@ class Reporter:
         self._fatal_error = ""
         self.needs_response = bool(os.environ.get(SITE_VARIABLE))
         """Whether a response may have a warning about the site's own values, or grant a turn."""
+        self.overridden: dict[str, int | None] = {}
+        """The field of `readers.Ack`. It must be set before the status that it belongs to."""
         self._failures, self._next_at = 0, 0.0
         self._last_sent: Status | None = None
         self._id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
@@ -141,7 +143,7 @@ class Reporter:
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
-            staged=status.staged, has_waited=status.has_waited,
+            staged=status.staged, has_waited=status.has_waited, overridden=self.overridden,
         )  # fmt: skip
 
     def _run(self) -> None:
@@ -181,7 +183,12 @@ def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
     """Deliver a report to the coordinator."""
     ack = msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, "")))
     ask = api_client.post(direct_requests.ACK, msgspec.json.encode(ack), "")
-    acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
+    try:
+        acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
+    except errors.TiercastError as error:
+        if not ack.overridden or api_client.code_of(error) != errors.UsageError.code:
+            raise
+        return post_ack(api, msgspec.structs.replace(ack, overridden={}))  # release 0.12.0 rejects the field
     if acked.warning:
         _warn_once(acked.warning)
     # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
@@ -212,6 +219,8 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
+                if ack.overridden and isinstance(error, errors.UsageError):  # release 0.12.0 rejects the field
+                    return self.send(msgspec.structs.replace(ack, overridden={}))
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break

@@ -31,10 +31,11 @@ class Condition(enum.Enum):
     UNREPORTED = "without a reporting program"
     REJECTING = "rejecting"
     RESTLESS = "restarted twice in the last ten minutes"
+    OVERRIDING = "overriding a changed key with a variable"
     READY = "ready"
 
 
-IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS
+IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS, Condition.OVERRIDING
 """Such a site can still show that a fix works."""
 ABSENT: Final = Condition.FROZEN, Condition.INVALID, Condition.OFFLINE
 _FAILING: Final = observations.REPORTING | {readers.FAILED}
@@ -103,6 +104,7 @@ def take(
         Condition.UNREPORTED: differences.keys() - {one.site for one in witnesses.values()},
         Condition.REJECTING: {one.site for one in unwell},
         Condition.RESTLESS: differences.keys() - steady,
+        Condition.OVERRIDING: {one.site for one in concerned if _overrides_change(one, folder, differences)},
     }
     waiting = [one for one in unwell if one.state == readers.WAITING]
     is_complete = not (seen.incomplete or seen.lacks_clients)
@@ -127,6 +129,11 @@ def _works(one: readers.Reader) -> bool:
 def _reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
     """A program that reads only unchanged keys proves nothing."""
     return any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
+
+
+def _overrides_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
+    keys = {(one.prefix + name).encode() for name, _ in one.overridden or ()}
+    return bool(keys) and any(folder.encode() + own.name in keys for own in differences[one.site])
 
 
 def _is_within(age_s: float, periods: Periods) -> bool:

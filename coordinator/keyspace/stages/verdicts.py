@@ -90,6 +90,7 @@ class StageEvaluator:
         self._crashing = set(stored.crashing)
         """A program leaves this set when it fails in a new way."""
         self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
+        self._first_revision = min(stored.deliveries, default=0)
         self._is_last, self._began_at = change.is_written, now
         stages = change.stages[: change.stage - (not change.is_delivered)]
         self._delivered_at = {
@@ -345,6 +346,7 @@ class StageEvaluator:
         has_programs = self._own_sites & {*_sites(statuses), *(one.site for one in seen.programs)}
         if has_programs and seen.requested_at < self._began_at + self._stage_s:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
+        passed = [one for one in passed if not all(map(self._ignores_change, programs[one.digest]))]
         summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
         unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
         processes = (one for key in sorted(programs) for one in programs[key])
@@ -352,11 +354,15 @@ class StageEvaluator:
             return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
         return Verdict(Kind.PASS, summary, notes=notes)
 
+    def _ignores_change(self, one: readers.Reader) -> bool:
+        return bool(one.list_ignored(self._first_revision))
+
     def _summarise(self, passed: list[record.Witness], statuses: _Statuses, seen: observations.Observation) -> str:
         if not passed and Status.RESTLESS in statuses.values():
             return "no program has shown a long run with the change"
         if not passed:
-            count = sum(one.state == readers.CURRENT and one.site not in seen.invalid_sites for one in seen.programs)
+            current = (one for one in seen.programs if one.state == readers.CURRENT and not self._ignores_change(one))
+            count = sum(one.site not in seen.invalid_sites for one in current)
             text = f"{count} {'process uses' if count == 1 else 'processes use'} the current settings"
             return text if count else "no program has confirmed the change"
         sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
@@ -375,6 +381,9 @@ class StageEvaluator:
         failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
         ignored = sorted({observations.describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
         gaps = {"ignored the rejection by {}, which had not confirmed the previous values": ignored}
+        gaps["a variable overrides a changed key, so the change has no effect there: {}"] = sorted(
+            {observations.describe(one) for one in seen.programs if self._ignores_change(one)}
+        )
         if self._is_last:
             sites = set(self._change.reached_sites)
             quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}

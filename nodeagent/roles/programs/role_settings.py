@@ -32,7 +32,7 @@ from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
 from tiercast_core.propagation import role_states
-from tiercast_core.settings import settings_fallback, settings_turns, settings_variables
+from tiercast_core.settings import overrides, settings_fallback, settings_turns, settings_variables
 from tiercast_core.support import masking
 
 FIRST_READ_S = 20.0  # for an agent that is starting, or for a folder that the same revision has published
@@ -121,6 +121,7 @@ class RoleSettings:
         self._directory = pathlib.Path(self._context.server_directory)
         self._feed = settings_feed.Feed(self._context, first.params.settings or "")
         self._overriding = frozenset(first.environment())
+        self._overrides = overrides.Overrides(_choose_converter(first), first.environment())
         self._stored = saved_settings.load(self._directory, first.identity, self._feed.prefix)
         saved, recent, is_stable = None, [], self._stored is not None and not self._stored.is_provisional
         if self._stored is not None:
@@ -269,6 +270,7 @@ class RoleSettings:
                 self._has_read.set()
         else:
             self._unavailable, self._latest, self._invalid, self._is_withdrawn = None, result, "", False
+            self._overrides.update(result.keys, result.revision)
             try:
                 self._accept(self._to_values(result))
             except errors.UsageError as error:
@@ -422,6 +424,7 @@ class RoleSettings:
             keys=key_types.count_keys((latest if reason else used or latest).keys, with_markers=latest.counts_markers),
             rejected=latest.revision if reason else 0,
             reason=_fit(reason or fallback.suspicion),
+            overridden=self._overrides.found,
             postponed="" if reason else _fit(self._turns.postponed or self._postponed),
         )
 

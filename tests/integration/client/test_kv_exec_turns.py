@@ -121,6 +121,13 @@ def test_one_replica_tries_new_keys_or_a_rotated_secret_and_the_others_follow(se
         assert sorted(service.starts_with(values)) == list("abc")
 
 
+def test_a_replica_reports_the_key_that_its_inherited_variable_overrides(service):
+    service.start("a")
+    written = service.client.put(f"{service.folder}name", "another")
+    (found,) = conditions.until(lambda: [one for one in service.await_readers("current") if "overridden" in one])
+    assert (found["overridden"], service.starts_with("good")) == ([["name", written]], ["a"])
+
+
 def test_the_others_do_not_try_what_the_first_replica_has_rejected(service):
     service.start("abc")
     service.put("wrong")

@@ -161,7 +161,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         runtimes.run(settings.begin(runtimes.BLOCKING))
         if isinstance(source, sources.Store):
             source.on_overrides = None  # a later section must not stop the updates; the coordinator then warns
-        runner = program_runs.Runner(console, words, settings, restarts, turns)
+        runner = program_runs.Runner(console, words, settings, variables, restarts, turns)
         code = runner.run()
     if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
         is_sent = threading.Event()

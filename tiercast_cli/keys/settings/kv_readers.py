@@ -76,10 +76,15 @@ def await_programs(
         printing.print_structured(console, form, msgspec.json.encode(fields))
         return exits.Exit.OK
     is_about_programs = reader_text.has_programs(state) or (wait.is_explicit and prefix.endswith("/"))
+    state, overriding = reader_text.discount_overrides(state, written, prefix)
     whole = fields | {"readers": state} | ({} if delivery is None else {"delivery": delivery})
     if not printing.print_structured(console, form, msgspec.json.encode(whole)):
         rest = state if is_about_programs else reader_text.without_programs(state, delivery)
-        programs = reader_text.summarise(state, written), *reader_text.describe_programs(state, deadline.total_s)
+        programs = (
+            reader_text.summarise(state, written),
+            *reader_text.describe_programs(state, deadline.total_s),
+            *overriding,
+        )
         servers = reader_text.describe_delivery(rest, delivery, deadline.total_s)
         if text := "\n".join((*programs * is_about_programs, *reader_text.describe_gaps(rest, wait.site), *servers)):
             (console.say if wait.is_explicit else console.message)(text)
@@ -91,7 +96,7 @@ def await_programs(
     if _is_incomplete(state) or state.overflow or (delivery is not None and delivery.waiting):
         return exits.Exit.TIMED_OUT
     had_clients = bool(fields.get("has_clients")) and not (wait.site or state.base)  # they can end at once
-    awaited = awaited or ({"the programs that were reporting": ""} if had_clients else {})
+    awaited = {} if overriding else awaited or ({"the programs that were reporting": ""} if had_clients else {})
     if not (code := _check_confirmations(console, state, wait, awaited)) and is_about_programs and not state.current:
         console.message("warning: no program has confirmed these settings")
     return code

@@ -19,7 +19,7 @@ from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
 from tiercast_cli.keys.settings import program_turns, program_values
-from tiercast_core.settings import settings_fallback
+from tiercast_core.settings import overrides, settings_fallback, settings_variables
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
 UNCHECKED_S = 10.0  # after a restart without a check, the program counts as ready after this time, as a role does
@@ -59,11 +59,13 @@ class Runner:
         console: session.Session,
         words: Sequence[str],
         settings: deferred.DeferredSettings[dict[str, str]],
+        variables: settings_variables.Converter,
         options: Options,
         turns: program_turns.Turns[program_values.Values] | None = None,
     ) -> None:
         self._console, self._words, self._settings, self._options = console, words, settings, options
         self._values = program_values.Keeper(console, settings)
+        self._overrides = overrides.Overrides(variables, console.environment)
         kept = settings.read_kept(turns.name if turns else "")
         self._fallback = self._values.load_fallback(kept, options.ready_timeout_s, has_check=bool(options.ready))
         self._latest: program_values.Values | None = None
@@ -283,6 +285,8 @@ class Runner:
         if known is None or known.converted is not latest:
             if known is None or known.converted.settings != latest.settings:
                 warn_of_overrides(self._console, latest.settings)
+            self._overrides.update(latest.snapshot.keys, latest.snapshot.revision)
+            self._settings.reporter.overridden = self._overrides.found
             delay_s = random.uniform(0.0, self._options.spread_s)  # noqa: S311 no secret depends on it
             self._latest, rejection = self._values.build(latest), self._turns.rejection if self._turns else ""
             self._fallback.on_values(self._latest, time.monotonic(), delay_s, rejection)

@@ -88,7 +88,22 @@ def _describe_state(one: readers.Reader) -> str:
         readers.INVALID_SITE: "its site's new values are invalid",
         readers.SILENT: f"silent for {durations.format_duration(round(one.age_s))}",
     }
-    return texts.get(one.state, one.state)
+    ignored = wording.listing(one.list_ignored())
+    return texts.get(one.state, f"{one.state}, but a variable overrides {ignored}" if ignored else one.state)
+
+
+def discount_overrides(state: readers.Readers, written: int, key: str) -> tuple[readers.Readers, list[str]]:
+    """Return the state without the confirmations of programs that do not get a written key, and lines about them."""
+    groups = collections.defaultdict[tuple[str, str], list[readers.Reader]](list)
+    for one in state.readers:
+        if one.state == readers.CURRENT and (ignored := one.list_ignored(written or state.revision + 1, key)):
+            groups[one.role or one.program, wording.listing(ignored)].append(one)
+    lines = [
+        f"warning: no effect on {name} on {_describe_group(group)}, where a variable overrides {keys}"
+        for (name, keys), group in groups.items()
+    ]
+    current = state.current - sum(map(len, groups.values()))
+    return msgspec.structs.replace(state, current=current), list(map(wording.escape_line_breaks, lines))
 
 
 def describe_programs(state: readers.Readers, wait_s: float) -> Iterator[str]:

@@ -71,7 +71,7 @@ def wait_for_programs(world, value):
     if result.status not in {OK, FAILED}:
         return
     found = json.loads(result.output)["readers"]
-    unknown = {*found["offline_servers"], *found["outdated_servers"], *found["waiting_servers"]}
+    unknown = {*found["offline_servers"], *found["waiting_servers"]}
     running = [one for one in world.notes.get(FOLDER, ()) if one.process.is_alive and one.server not in unknown]
     if result.status == OK and (behind := [one.server for one in running if one.price != price]):
         raise BrokenPromiseError("keys", f"`kv apply --wait` has succeeded, but {behind} lack the price {price}")

@@ -60,6 +60,16 @@ class Stage:
         return "\n".join(self.verdict.notes)
 
 
+def test_a_program_whose_variable_overrides_a_changed_key_is_a_poor_pilot_and_confirms_nothing():
+    programs = at_site("b1", overridden=(("tax", None),)), at_site("b2", overridden=(("other", 0),))
+    baseline = baselines.take(observations.Observation(0.0, programs), FOLDER, DIFFERENCES)
+    assert (baseline.sites(*baselines.IMPAIRED), baseline.sites(baselines.Condition.READY)) == ({"b1"}, {"b2"})
+    stage, overriding = Stage(POD, is_last=True), changed(POD, overridden=(("tax", 9),))
+    assert [stage.at(now, overriding) for now in (0, 10)] == [WAIT, PASS]
+    assert stage.verdict.text == "no program has confirmed the change"
+    assert "has no effect there: shop on pod-1" in stage.notes
+
+
 def test_the_stage_time_counts_from_the_acceptance():
     stage = Stage(TILL)
     kinds = [stage.at(0, changed(TILL, state="waiting")), *(stage.at(now, TILL) for now in (5, 14, 15))]
