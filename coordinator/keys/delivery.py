@@ -4,14 +4,16 @@ The relays are queried only while a client is waiting. If no client waits for a 
 that change does not depend on the number of servers.
 """
 
+from typing import cast
+
 import anyio
 
-from coordinator.keys import operations
+from coordinator.keys import operations, publishing
 from coordinator.keyspace import key_access, transactions
 from coordinator.request import context
 from coordinator.store import port
 from tiercast import errors
-from tiercast.api import kv
+from tiercast.api import kv, site_values
 from tiercast.common import backoff
 from tiercast_core import names
 
@@ -46,6 +48,26 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
             publisher.ask_servers(site)
         await anyio.sleep(min(next(delays_s), left_s))
         ctx.require_writable()
+
+
+def find_offline_sites(
+    ctx: context.RequestContext, folder: bytes, sites: set[names.SiteName], revision: int
+) -> tuple[site_values.OfflineSite, ...]:
+    """Return those of a folder's sites that may lack its keys of a revision, because a server is offline."""
+    if ctx.kv is None or (publisher := cast("publishing.Publisher | None", ctx.kv.publisher)) is None:
+        return ()
+    offline, generation = set(_state(ctx, publisher, sites, revision)[0].offline), ctx.state.version.generation
+    oldest: dict[names.SiteName, int] = {}
+    for target in (one for one in ctx.convergence.targets.values() if one.name in offline):
+        own_generation, stored = publisher.service.stored.get(target.name, (0, 0))
+        oldest[target.site] = min(oldest.get(target.site, stored), stored if own_generation == generation else 0)
+    staged = ctx.kv.owned.staged.get(folder)
+    returns = () if staged is None else staged.record.withdrawals
+    withdrawn = {site for one in returns for site in one.sites if oldest.get(site, one.end) < one.end}
+    return tuple(
+        site_values.OfflineSite(site=site, revision=stored, may_have_withdrawn=site in withdrawn)
+        for site, stored in sorted(oldest.items())
+    )
 
 
 def _state(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator.keys import operations, site_changes
+from coordinator.keys import delivery, operations, site_changes
 from coordinator.keyspace import key_access
 from coordinator.keyspace.sites import effects, evaluation, resolution, sections
 from coordinator.request import context
@@ -36,6 +36,7 @@ async def read(
     access.charge(len(content.base.entries) + len(table.cells))
     if site:
         audience = audience._replace(sites={site: audience.sites[site]})
+    offline = delivery.find_offline_sites(ctx, folder, set(audience.sites), revision) if audience.is_published else ()
 
     def describe() -> site_values.FolderSites:
         invalid = (
@@ -49,6 +50,7 @@ async def read(
             differences=() if site else tuple(_differences(content, table)),
             values=tuple(list_values(content, table, table.row(site))) if site else (),
             invalid=invalid,
+            offline=offline or msgspec.UNSET,
         )
 
     if site and table.is_closed and site not in table.rows:

@@ -66,7 +66,7 @@ class World(mic_world.World):
         """The example needs the real role types instead of the test catalogue."""
         return context.Dependencies(
             mic_world.CLUSTER, mic_world.FIRST, mic_world.C1, self.authority, role_types.load, self.clock,
-            self.random, mic_world.CHEAP,
+            self.random, mic_world.CHEAP, is_quick=True,
         )  # fmt: skip
 
 

@@ -49,6 +49,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     description: str = ""
     default: str | None = None
     is_required: bool = False
+    is_missing: bool = False
+    """Whether the schema requires a value here, and neither a key nor a default gives one. Sections are ignored."""
     is_secret: bool = False
     choices: tuple[str, ...] = ()
     """All allowed values, if the schema lists them or the type is `boolean`."""

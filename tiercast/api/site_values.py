@@ -160,6 +160,16 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
     sites: tuple[str, ...]
 
 
+class OfflineSite(msgspec.Struct, frozen=True, kw_only=True):
+    """A site with an offline server that is not known to have the current keys."""
+
+    site: str
+    revision: int
+    """The last store revision that the server has confirmed, or 0 if that is not known."""
+    may_have_withdrawn: bool = False
+    """Whether a staged change has reached the site, and has gone back since that revision."""
+
+
 class FolderSites(msgspec.Struct, frozen=True, kw_only=True):
     """The values by site of one owned folder."""
 
@@ -173,3 +183,4 @@ class FolderSites(msgspec.Struct, frozen=True, kw_only=True):
     values: tuple[Value, ...] = ()
     """With `site`, all keys of that site, and the keys of the base that it lacks."""
     invalid: tuple[InvalidSites, ...] = ()
+    offline: tuple[OfflineSite, ...] | msgspec.UnsetType = msgspec.UNSET

@@ -46,10 +46,10 @@ export function trouble(problem) {
 }
 
 // Calls `load` periodically, and reports a failure at the top of `main`. Returns the function that stops it.
-export function keepCurrent(main, load) {
+export function keepCurrent(main, load, intervalMs = () => RELOAD_MS) {
   const failure = h("div", {});
   main.prepend(failure);
-  return poll(() => load().then(() => refresh(failure), (problem) => refresh(failure, trouble(problem))), () => RELOAD_MS);
+  return poll(() => load().then(() => refresh(failure), (problem) => refresh(failure, trouble(problem))), intervalMs);
 }
 
 // Lists [label, value] pairs, and omits those without a value.

@@ -1,13 +1,14 @@
 // The page of one key: its value, when it expires, and its history. Values may be confidential, so they are shown only on request.
 
-import { banner, buttons, card, empty, facts, keepCurrent, tried, trouble } from "./components.js";
+import { banner, buttons, card, empty, facts, keepCurrent, tried } from "./components.js";
 import { asked } from "./confirm.js";
 import { h, redrawn, refresh, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
 import { deleteKey, keyEditor } from "./key_editor.js";
 import { historyCard, readHistory } from "./key_history.js";
-import { browse, changeKey, fullName, mayWrite, readKey, shortName } from "./key_store.js";
+import { browse, fullName, mayWrite, readKey, shortName } from "./key_store.js";
 import { expiry, sizeOf, valueBlock, valueDifference } from "./key_values.js";
+import { keyWrites, urgentChoice, whomItReaches } from "./key_writes.js";
 import { size } from "./words.js";
 
 // As in `kv revert`, the key keeps its lease only if the restored value had one too.
@@ -21,14 +22,14 @@ export async function key(main, { about, query, who }) {
   const [alert, details, content, past] = [h("div", { role: "alert" }), h("div", {}), h("div", {}), h("div", {})];
   const isWritable = mayWrite(who, name);
   let [item, history, isEditing, isShown, started, applied, drawnRevision, isSecret] = [null, false, false, false, 0, 0, -1, false];
+  let schema = null;
+  const writes = keyWrites(load);
 
-  // The key is read again first, so that the user's next action starts from the value that has just been written.
-  const report = async (message) => show(alert, message && [banner("good", message), await load().then(() => null, trouble)]);
   const edit = () => {
     if (item?.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
     isEditing = true;
-    show(content, card("", keyEditor(item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret }, async (message) => {
-      await report(message);
+    show(content, card("", keyEditor(writes, item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret }, (message) => {
+      show(alert, message && banner("good", message));
       isEditing = false;
       drawValue();
       content.querySelector("#edit-key")?.focus();
@@ -37,11 +38,10 @@ export async function key(main, { about, query, who }) {
   };
   const revert = (entry) => tried(alert, async () => {
     const [base, [lease, remark]] = [item, leaseAfterRevert(item, entry)];
-    if (!await asked([`This writes the value of store revision ${entry.revision} as a new change. ${remark}`, valueDifference(base, entry)], "Revert")) return;
-    const revision = await changeKey(entry.key, base?.mod_revision ?? 0, { op: "put", value: entry.value, lease }, entry.encoding);
-    if (!revision) throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
-    await report(`The key was reverted to the value of store revision ${entry.revision}.`);
-    alert.scrollIntoView({ block: "nearest" });
+    const [urgent, reach] = [urgentChoice(), await whomItReaches(name, schema)];
+    if (!await asked([`This writes the value of store revision ${entry.revision} as a new change, ${reach}. ${remark}`, valueDifference(base, entry), urgent.element], "Revert")) return;
+    const result = await writes.submit({ key: entry.key, revision: base?.mod_revision ?? 0, value: entry.value, lease, encoding: entry.encoding, urgent: urgent.input.checked }, "reverted");
+    if (result === "conflict") throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
   }, load);
 
   function drawValue() {
@@ -49,14 +49,16 @@ export async function key(main, { about, query, who }) {
     if (isEditing) return;
     const toggle = h("button", { id: "show-values", onclick: () => { isShown = !isShown; drawValue(); } }, isShown ? "Hide values" : "Show values");
     const actions = buttons(toggle, item && isWritable && [h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
-      h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(name, item.mod_revision), load) }, "Delete")]);
+      h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(writes, item, schema), load) }, "Delete")]);
     const value = item && (isShown || isSecret ? valueBlock(item) : h("p", { class: "quiet" }, "The value is hidden."));
     redrawn(content, card((item || history?.entries?.length > 0) && ["Value", actions], value ?? empty("This key does not exist")));
   }
   // The value and the history may be large, so they are read again only after a change.
   async function load() {
     const request = (started += 1);
-    const { items, schema } = await browse(name, { limit: 1 });
+    const { items, schema: view } = await browse(name, { limit: 1 });
+    const reach = view?.has_sections && await whomItReaches(name, view);
+    schema = view;
     const summary = items.find((one) => one.key === name);
     const hasChanged = (summary?.mod_revision ?? 0) !== drawnRevision || isSecret !== Boolean(schema?.is_secret);
     const [current, changes] = hasChanged ? [await readKey(name), name.startsWith("/kv/") && await readHistory(name)] : [item, history];
@@ -66,13 +68,13 @@ export async function key(main, { about, query, who }) {
     const expires = item && expiry(summary?.lease === item.lease ? summary : item);
     refresh(details, item && card("", facts([["Size", size(sizeOf(item))], ["Store revision", String(item.mod_revision)],
       ["Expires", expires ? [expires, expires.title && h("small", { class: "values" }, `${expires.title}, unless it is renewed`)] : "Never"],
-      ["Sites", schema?.has_sections && "This is the base value. The folder's page shows which sites have their own."]])));
+      ["Sites", reach && `This is the base value ${reach}.`]])));
     if (!hasChanged) return;
     drawnRevision = item?.mod_revision ?? 0;
     drawValue();
   }
   await load();
-  show(main, folderHeading("Keys", "keys", shortName(name)), alert, content, details, past);
+  show(main, folderHeading("Keys", "keys", shortName(name)), alert, writes.element, content, details, past);
   if (query.has(item ? "edit" : "add") && isWritable) await tried(alert, edit)();
   return keepCurrent(main, load);
 }

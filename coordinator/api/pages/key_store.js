@@ -18,15 +18,20 @@ export const readKey = async (key, encoding) => (await get(`${KV}/keys`, { key, 
 export const browse = (prefix, { limit, after, shortValues = false, folders }) =>
   get(`${KV}/browse`, { key: prefix, limit, after, short_values: shortValues, folders, schemas: true });
 
+// Resolves to the last staged change that concerns a folder, or to null.
+export const readChange = async (prefix) => (await get(`${KV}/staged`, { prefix })).change ?? null;
+
 // Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a key that
-// does not exist. Resolves to the new revision, or to 0 if the key has changed.
-export async function changeKey(key, revision, operation, encoding = "") {
+// does not exist, and the value null deletes the key. The coordinator decides whether the change goes in stages, but
+// only a transaction can keep a lease. Resolves to the coordinator's response to a new change.
+export async function submitWrite({ key, revision, value, lease, urgent, encoding = "" }) {
+  if (!lease) return send("POST", `${KV}/staged`, { encoding, writes: [{ key, value, revision }], urgent });
   try {
-    const result = await send("POST", `${KV}/txn`, { encoding, compare: [{ key, target: "mod", number: revision }], success: [{ key, ...operation }] });
-    return result.succeeded ? result.revision : 0;
+    const done = await send("POST", `${KV}/txn`, { encoding, compare: [{ key, target: "mod", number: revision }], success: [{ key, op: "put", value, lease }] });
+    return { outcome: done.succeeded ? "direct" : "conflict", done };
   } catch (problem) {
-    const hasLeaseEnded = operation.lease && problem.code === "not_found";
-    if (hasLeaseEnded && (await readKey(key, encoding))?.mod_revision !== revision) return 0;
+    const hasLeaseEnded = problem.code === "not_found";
+    if (hasLeaseEnded && (await readKey(key, encoding))?.mod_revision !== revision) return { outcome: "conflict" };
     throw problem;
   }
 }

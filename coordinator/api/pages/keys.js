@@ -1,12 +1,14 @@
 // The Keys page: the key-value store as folders. Values may be confidential, so they are fetched only on request.
 
-import { buttons, card, empty, field, form, keepCurrent, textInput, tried } from "./components.js";
+import { buttons, card, empty, field, keepCurrent, textInput, tried } from "./components.js";
 import { changeDetector, h, redrawn, refresh, show } from "./dom.js";
+import { folderState } from "./folder_state.js";
 import { folderHeading } from "./folders.js";
-import { deleteKey, valueInput } from "./key_editor.js";
+import { deleteKey, valueInput, writeForm } from "./key_editor.js";
 import { recentChanges } from "./key_history.js";
-import { browse, changeKey, fullName, keyAddress, mayWrite, shortName } from "./key_store.js";
+import { browse, fullName, keyAddress, mayWrite, shortName } from "./key_store.js";
 import { expiry, valueCell, visible } from "./key_values.js";
+import { keyWrites } from "./key_writes.js";
 import { settingsCard } from "./settings.js";
 import { readersCard } from "./settings_readers.js";
 import { sitesCard } from "./settings_sites.js";
@@ -14,6 +16,7 @@ import { table } from "./table.js";
 import { count } from "./words.js";
 
 const PAGE = 200;
+const [RELOAD_MS, LARGE_RELOAD_MS] = [1000, 5000]; // listing a folder of several pages reads the names of all keys
 const LAST_CHARACTER = "\u{10ffff}";
 
 const address = (prefix) => `#/keys?folder=${encodeURIComponent(shortName(prefix))}`;
@@ -35,14 +38,19 @@ function shortValuesChoice({ domain, name }, changed) {
   return input;
 }
 
-function newKeyForm(prefix, draw) {
-  const [key, value] = [textInput({ required: true, value: prefix }), valueInput()];
-  return card("Add a key", form("Add", [field("Key", key), field("Value", value)], async () => {
-    const revision = await changeKey(key.value, 0, { op: "put", value: value.value });
-    if (!revision) throw { detail: "This key already exists", hint: "Find it in the list and click Edit." };
-    [key.value, value.value] = [prefix, ""];
-    await draw();
-    return `The key was saved at store revision ${revision}.`;
+// The name is relative to the folder, so the key cannot end up outside it.
+function newKeyForm(prefix, writes) {
+  const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
+  const start = prefix.slice(folder.length);
+  const [name, value] = [textInput({ required: true, value: start }), valueInput()];
+  const fields = [field("Name", name, ["The key is created in ", h("code", {}, visible(folder))]), field("Value", value)];
+  return card("Add a key", writeForm("Add", fields, writes, () => value.value !== "", async (_, submit) => {
+    const key = name.value.startsWith("/") ? name.value : folder + name.value;
+    if (!key.startsWith(folder) || key === folder || key.slice(folder.length).split("/").includes("..")) throw { detail: `This name is not inside the folder ${visible(folder)}`, hint: "Enter a name such as `port` or `db/port`, or open the other folder first." };
+    const sent = [name.value, value.value];
+    const result = await submit({ key, revision: 0, value: value.value });
+    if (result === "conflict") throw { detail: "This key already exists", hint: "Find it in the list and click Edit." };
+    if (result === "saved" && name.value === sent[0] && value.value === sent[1]) [name.value, value.value] = [start, ""];
   }));
 }
 
@@ -51,9 +59,11 @@ export async function keys(main, { query, who }) {
   const [search, isWritable] = [textInput({ value: prefix }), mayWrite(who, prefix)];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
   const [shortValues, hasChanged] = [shortValuesChoice(who, tried(alert, draw)), changeDetector()];
-  const [settings, readers, listCard] = [settingsCard(prefix, isWritable, alert, draw), readersCard(prefix, isWritable, alert, () => draw().then(() => loadCards(Date.now()))), card("", list)];
-  const sites = sitesCard(prefix, query.get("site") ?? "", (found) => settings.draw(schema, ownValues = found));
-  let [pageCount, latest, rows, schema, version, ownValues] = [1, 0, new Map(), null, "", new Map()];
+  const writes = keyWrites(draw, prefix.slice(0, prefix.lastIndexOf("/") + 1));
+  const state = folderState(prefix, query.get("site") ?? "", (current) => [settings, readers, sites].forEach((one) => one.draw(current)));
+  const [settings, readers] = [settingsCard, readersCard].map((make) => make(prefix, (key) => mayWrite(who, key), alert, writes, draw));
+  const [sites, listCard] = [sitesCard(prefix, state.chooseSite), card("", list)];
+  let [pageCount, latest, rows, schema, isLarge] = [1, 0, new Map(), null, false];
 
   const nameInFolder = (key) => visible(key.slice(prefix.lastIndexOf("/") + 1) || key);
   const folderRow = (folder) => ({ cells: [h("a", { href: address(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
@@ -62,8 +72,8 @@ export async function keys(main, { query, who }) {
     const expires = item.lease ? h("span", {}) : "";
     return { expires, cells: [item.encoding ? h("code", {}, `${item.key} (base64)`) : h("a", { href: keyAddress(item.key) }, h("code", {}, nameInFolder(item.key))),
       valueCell(item, button), expires, String(item.mod_revision),
-      isWritable && !item.encoding && buttons(h("a", { class: "button", href: `${keyAddress(item.key)}?edit`, "aria-label": `Edit ${item.key}` }, "Edit"),
-        button("Delete", () => deleteKey(item.key, item.mod_revision).finally(draw), "danger"))] };
+      mayWrite(who, item.key) && !item.encoding && buttons(h("a", { class: "button", href: `${keyAddress(item.key)}?edit`, "aria-label": `Edit ${item.key}` }, "Edit"),
+        button("Delete", () => deleteKey(writes, item, schema).finally(draw), "danger"))] };
   };
   async function draw() {
     const [request, folders, items] = [(latest += 1), new Set(), []];
@@ -78,8 +88,8 @@ export async function keys(main, { query, who }) {
       after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
     }
     if (request !== latest) return;
-    settings.draw(schema = view, ownValues);
-    version = [...items, ...schema?.settings.map(({ item }) => item) ?? []].map((item) => item?.mod_revision).join();
+    [schema, isLarge] = [view, !view && (more || pageCount > 1)];
+    state.load(schema, [...items, ...schema?.settings.map(({ item }) => item) ?? []].map((item) => item?.mod_revision).join());
     const described = new Set(schema?.settings.map(({ key }) => key));
     const entries = [...folders, ...items.filter(({ key }) => !described.has(key))];
     listCard.hidden = described.size > 0 && !entries.length && !more;
@@ -94,12 +104,10 @@ export async function keys(main, { query, who }) {
       omitted > 0 && h("p", { class: "warn" }, `The list omits ${count(omitted, "folder")}. Enter a longer prefix to find them.`),
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
-  const loadCards = (mark = version) => Promise.all([readers.load(schema, mark), sites.load(schema, mark)]); // an abort changes no key
   await draw();
-  loadCards();
   const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
   show(main, folderHeading("Keys", "keys", shortName(prefix)),
     h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open"), h("label", {}, shortValues, " Show short values")),
-    alert, query.get("site") ? [sites.element, readers.element, settings.element] : [readers.element, settings.element, sites.element], listCard, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, draw));
-  return keepCurrent(main, () => draw().then(loadCards));
+    alert, writes.element, settings.warning, query.get("site") ? [sites.element, readers.element, settings.element] : [readers.element, settings.element, sites.element], listCard, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, writes));
+  return keepCurrent(main, draw, () => (isLarge ? LARGE_RELOAD_MS : RELOAD_MS));
 }

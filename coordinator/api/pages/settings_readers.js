@@ -1,15 +1,16 @@
 // Shows which servers and programs have the current settings of a folder. The programs that need attention come first.
 
-import { get, send } from "./api.js";
-import { banner, card, facts, tried, trouble } from "./components.js";
-import { asked } from "./confirm.js";
+import { card, facts, tried, trouble } from "./components.js";
 import { h, refresh } from "./dom.js";
-import { KV, shortName } from "./key_store.js";
+import { pauseMs } from "./folder_state.js";
+import { shortName } from "./key_store.js";
 import { visible } from "./key_values.js";
+import { invalidSites } from "./settings_sites.js";
+import { abortButton, abortChange, changeBanner, reachedSites, sitesOf } from "./staged_change.js";
 import { compareNames, table } from "./table.js";
 import { age, badge, count, listing } from "./words.js";
 
-const ASK_SERVERS_MS = 30_000; // each listing of a published folder sends a request to every server
+const CURRENT_MS = 2000; // if the programs are listed less often, the card says so
 const ROWS = 5; // more programs are combined into one row for each reason
 // The look of a badge, its text and its meaning, in the order of the coordinator's list.
 const STATES = {
@@ -25,7 +26,7 @@ const STATES = {
   current: ["converged", "current", "Uses the current settings"],
 };
 const note = (text, tone = "") => text && h("small", { class: `values ${tone}` }, text);
-const total = (listed, states) => states.reduce((sum, state) => sum + (listed[state] ?? 0), 0);
+export const total = (listed, states) => states.reduce((sum, state) => sum + (listed[state] ?? 0), 0);
 
 function stateBadge(state) {
   const [appearance, text, title] = STATES[state] ?? [state, state, ""];
@@ -43,10 +44,9 @@ export function unknownServers(listed) {
 }
 
 // Counts the sites whose values a running change alters. An offline site may not have received the change.
-function candidateSites({ stages, stage, is_delivered: isDelivered }, offline = []) {
-  const sitesOf = (some) => some.flatMap(({ sites = [] }) => sites);
-  const [all, { true: unknown = [], false: reached = [] }] = [sitesOf(stages), Object.groupBy(sitesOf(stages.slice(0, isDelivered ? stage : stage - 1)), (site) => offline.includes(site))];
-  return all.length > 0 && [`${reached.length} of ${all.length} have the candidate`, note(listing(reached)), note(unknown.length > 0 && `Unknown at ${listing(unknown)} (offline)`, "warn")];
+function candidateSites(change, offline = []) {
+  const [all, { true: unknown = [], false: reached = [] }] = [sitesOf(change.stages), Object.groupBy(reachedSites(change), (site) => offline.includes(site))];
+  return all.length > 0 && [`${reached.length} of ${all.length} have the new values`, note(listing(reached)), note(unknown.length > 0 && `Unknown at ${listing(unknown)} (offline)`, "warn")];
 }
 
 function programs(listed, isStaged) {
@@ -54,19 +54,17 @@ function programs(listed, isStaged) {
   return [counted ? h(refusing ? "strong" : "span", { class: refusing > 0 && "bad" }, `${listed.current} of ${counted} use ${isStaged ? "the values of their site" : "the current revision"}`) : "None is reporting",
     note(others > 0 && `Not counted: ${count(others, "program")} without a current report`, "warn"),
     note(listed.invalid_site > 0 && `Not counted: ${count(listed.invalid_site, "program")} whose site has invalid values`, "warn"),
-    unknownServers(listed),
+    unknownServers(listed), note(pauseMs(listed) > CURRENT_MS && `Checked every ${age(pauseMs(listed) / 1000)}, and more often after a change`),
     note(listed.collecting_s > 0 && "Incomplete: after a restart, reports are still being collected.", "warn"), note(listed.overflow && "Incomplete: there are too many programs to keep all reports.", "warn")];
 }
 
-function stagedChange({ prefix, id, author, state, stage, stages, waits_for: waitsFor, cause, reason, notes = [] }, abort) {
-  const [subject, place] = [`The staged change by ${author}`, `in stage ${stage} of ${stages.length}`];
-  if (state === "running") return banner("busy", `${subject} is ${place}`, [waitsFor && `It waits for ${visible(waitsFor)}.`],
-    abort && h("button", { class: "danger", "data-change": id, onclick: () => abort(prefix, id) }, "Abort"));
-  const ending = { went_back: "went back", stuck: "could not go back", rejected: "was written, but has failed" }[state] ?? `was ${state}`;
-  return banner("bad", `${subject} ${ending} ${place}`, [visible(cause + (reason && `: ${reason}`)), ...notes.map(visible)]);
+// The pilots of a change that went back, which are still offline.
+function strandedSites(change, listed) {
+  const isWithdrawn = ["went_back", "aborted", "superseded"].includes(change?.state);
+  return isWithdrawn ? reachedSites(change).filter((site) => listed?.offline_sites?.includes(site)) : [];
 }
 
-function details({ state, rejected, reason, postponed, callback_error: error, has_old_secrets: hasOldSecrets }) {
+export function details({ state, rejected, reason, postponed, callback_error: error, has_old_secrets: hasOldSecrets }) {
   if (state === "callback_failed") return `${error.includes(" ") ? "" : "on_change raised "}${visible(error)}`;
   if (state === "waiting" && reason && !rejected) return `Has failed with these values, and is trying them again: ${visible(reason)}`;
   if (postponed) return `Postponed: ${visible(postponed)}`;
@@ -88,15 +86,11 @@ export function programTable(caption, readers, folder) {
   return table(caption, ["Host", "Program", "State", "Store revision", "Details"], [...Map.groupBy(readers, identity).values()].map((group) => programRow(group, folder)), null);
 }
 
-// `load` never fails. Without a schema, the card appears only if the folder itself has programs.
-export function readersCard(prefix, isWritable, alert, reload) {
+// Without a schema, the card appears only if the folder itself has programs. `writes` shows the user's own changes.
+export function readersCard(prefix, mayAbort, alert, writes, reload) {
   const element = h("div", {});
-  let [showsCurrent, settled] = [false, null];
-  const abort = tried(alert, async (folder, id) => {
-    if (!await asked(["This aborts the staged change of ", h("code", {}, visible(shortName(folder))), ". The sites that have it return to the earlier values."], "Abort")) return;
-    const { change } = await send("POST", `${KV}/abort`, { prefix: folder, id });
-    if (change?.id !== id || change.state === "passed") throw { detail: "The change had already ended, so nothing was aborted", hint: "Check the folder's current values." };
-  }, reload);
+  let [showsCurrent, watched] = [false, ""];
+  const abort = tried(alert, abortChange, reload);
 
   function programTables(listed) {
     const { true: current = [], false: others = [] } = Object.groupBy(listed.readers, ({ state }) => state === "current");
@@ -106,22 +100,23 @@ export function readersCard(prefix, isWritable, alert, reload) {
         h("summary", {}, `${count(current.length, "program")} with the current settings`), programTable("Programs with the current settings", current, prefix)),
       omitted > 0 && h("p", { class: "quiet" }, `The list omits ${count(omitted, "program")}.`)];
   }
-  async function draw(schema, version) {
-    const [listed, delivery] = await Promise.all([get(`${KV}/readers`, { prefix }),
-      schema?.published && get(`${KV}/delivery`, { key: prefix }).catch((problem) => { if (problem.code !== "usage") throw problem; })]);
-    const staged = listed.staged ?? [];
-    const running = staged.find((one) => one.state === "running" && prefix.startsWith(one.prefix));
-    const isAwaited = listed.waiting || listed.collecting_s || listed.waiting_servers?.length || delivery?.waiting?.length;
-    settled = listed.servers && !isAwaited ? { version, until: Date.now() + ASK_SERVERS_MS / (staged.some(({ state }) => state === "running") ? 3 : 1) } : null;
+  // The end of a change stays on the page if the user has seen the change run, or if it still needs attention.
+  function changes({ change, use }) {
+    if (change?.state === "running") watched = change.id;
+    const isShown = change && (change.id === watched || change.has_problem || strandedSites(change, use?.listed).length > 0);
+    const below = (use?.listed.staged ?? []).filter((one) => one.prefix !== change?.prefix);
+    return [isShown && change, ...below].filter((one) => one && !writes.shows(one.id)).map((one) =>
+      changeBanner(`The change${one.prefix === prefix ? "" : ` of ${visible(shortName(one.prefix))}`} by ${one.author}`, one, mayAbort(one.prefix) && abortButton(one, abort)));
+  }
+  function draw(state) {
+    const { schema, change, use, problems } = state;
+    const { listed, delivery } = use ?? {};
+    const running = change?.state === "running" && prefix.startsWith(change.prefix) && change;
     const published = { "": "No", partly: h("span", { class: "warn" }, "Only partly, so local programs cannot read it"), wholly: "Yes" }[schema?.published];
-    return (schema || listed.readers.some((one) => one.prefix === prefix)) && card("Delivery", h("div", { class: "delivery" },
-      staged.map((one) => stagedChange(one, isWritable && abort)),
-      facts([["Sites", running && candidateSites(running, listed.offline_sites)], ["Programs", programs(listed, running)], ["Servers", !running && delivery && servers(delivery)], ["Published", published]]), programTables(listed)));
+    const failure = [problems.use, problems.change].find((one) => one && !["not_found", "not_allowed"].includes(one.code));
+    refresh(element, failure && trouble(failure), listed && (schema || change?.prefix === prefix || listed.readers.some((one) => one.prefix === prefix)) && card("Delivery", h("div", { class: "delivery" },
+      changes(state), !state.sites && Object.values(listed.invalid_sites ?? {}).flat().map(invalidSites),
+      facts([["Sites", running && candidateSites(running, listed.offline_sites)], ["Programs", programs(listed, running)], ["Servers", !running && delivery && servers(delivery)], ["Published", published]]), programTables(listed))));
   }
-  // `version` changes with the folder's keys.
-  async function load(schema, version) {
-    if (settled?.version === version && Date.now() < settled.until) return;
-    refresh(element, /^\/kv\/.*\/$/s.test(prefix) && await draw(schema, version).catch((problem) => problem.code !== "not_found" && trouble(problem)));
-  }
-  return { element, load };
+  return { element, draw };
 }

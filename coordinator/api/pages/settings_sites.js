@@ -1,14 +1,11 @@
-// Shows where the sites of an owned folder differ from its base, and the values that one site has.
+// Shows where the sites of an owned folder differ from its base, and the values that one site runs.
 
-import { get } from "./api.js";
 import { banner, card, trouble } from "./components.js";
 import { changeDetector, h, redrawn } from "./dom.js";
-import { KV } from "./key_store.js";
 import { visible } from "./key_values.js";
 import { table } from "./table.js";
-import { count, listing } from "./words.js";
+import { badge, count, listing } from "./words.js";
 
-const RELOAD_MS = 30_000; // the coordinator reads the whole folder for each request
 const quiet = (text) => h("span", { class: "quiet" }, text);
 const origin = (section) => (section.includes(":") ? h("code", {}, visible(section)) : quiet({ "": "Base", kept: "Kept from earlier", staged: "Staged change" }[section] ?? section));
 
@@ -26,44 +23,46 @@ export function invalidSites({ sites, has_values: hasValues, problems }) {
 }
 
 // Returns the text that replaces "Unset" for each key that sections give to sites.
-function describeOwnValues({ sites, differences }) {
-  return new Map([...Map.groupBy(differences.filter(({ value }) => value !== null), ({ key }) => key)].map(([key, own]) => {
+export function describeOwnValues({ sites = [], differences = [] } = {}) {
+  return new Map([...Map.groupBy(differences.filter(({ value, section }) => value !== null && section !== "staged"), ({ key }) => key)].map(([key, own]) => {
     const number = own.flatMap((one) => one.sites).length;
     return [key, number >= sites.length ? "Set by site" : `Set at ${number} of ${count(sites.length, "site")}`];
   }));
 }
 
-// `load` never fails. The card appears only if the user may read the folder, and if the folder has sections or
-// `firstSite` is given. `onOwnValues` gets the result of `describeOwnValues`.
-export function sitesCard(prefix, firstSite, onOwnValues) {
-  const [element, hasChanged] = [h("div", {}), changeDetector()];
-  let [site, loaded, latest] = [firstSite, null, 0];
+// Returns the rows of the table. A key that is pending at a site has a row of its own, with the value that the site runs.
+function valueRows(prefix, settings, { site, whole, own, lagging }) {
+  const cells = (one, value, sites) => ({ key: one.key, cells: [h("code", {}, visible(one.key.slice(prefix.length))), value, origin(one.section), sites] });
+  const pending = lagging.flatMap(({ site: name, cause, keys = [] }) => keys.map((one) => ({ ...one, site: name, cause })));
+  const pendingRows = [...Map.groupBy(pending, ({ wanted, running, cause }) => JSON.stringify([wanted.key, wanted.value, wanted.section, running && [running.value], cause])).values()].map((group) => {
+    const [{ wanted, running, cause }] = group;
+    return cells(wanted, [running ? valueOf(running, settings) : quiet("Not known"), h("small", { class: "values" }, "Pending: ", valueOf(wanted, settings))],
+      [listing(group.map((one) => one.site)), " ", badge(cause === "rejected" ? "rejected" : "outdated", cause)]);
+  });
+  const otherRows = (own ? own.values : whole.differences).filter(({ key }) => key.startsWith(prefix)).flatMap((one) => {
+    const sites = (own ? [site] : one.sites).filter((name) => !pending.some((other) => other.site === name && other.wanted.key === one.key));
+    const unsure = sites.filter((name) => lagging.some((other) => other.site === name && !other.keys));
+    return sites.length ? [cells(one, valueOf(one, settings), [listing(sites), unsure.length > 0 && h("small", { class: "values warn" }, `May be pending at ${listing(unsure)}`)])] : [];
+  });
+  return [...pendingRows, ...otherRows].sort((a, b) => (a.key > b.key) - (a.key < b.key)).map((row) => row.cells);
+}
 
-  async function draw(schema) {
-    const request = (latest += 1);
-    const [whole, own] = await Promise.all([get(`${KV}/sites`, { key: prefix }), site && get(`${KV}/sites`, { key: prefix, site })]);
-    const entries = (own ? own.values : whole.differences).filter(({ key }) => key.startsWith(prefix));
-    if (request === latest) onOwnValues(describeOwnValues(whole));
-    if (request !== latest || !hasChanged([site, whole.sites, entries, (own || whole).invalid])) return;
-    const choose = ({ target }) => { site = target.value; draw(schema).catch(fail); };
-    const rows = entries.map((one) => [h("code", {}, visible(one.key.slice(prefix.length))), valueOf(one, schema.settings), origin(one.section), own ? site : listing(one.sites)]);
+function unconfirmedSites(lagging) {
+  return [...Map.groupBy(lagging.filter(({ keys }) => !keys), ({ cause }) => cause)].map(([cause, group]) =>
+    banner("warn", `Other values may be in use at ${listing(group.map(({ site }) => site))} (${cause})`));
+}
+
+// The card appears only if the user may read the whole folder.
+export function sitesCard(prefix, chooseSite) {
+  const [element, hasChanged] = [h("div", {}), changeDetector()];
+  function draw({ schema, sites, problems }) {
+    const { site, whole, own, lagging } = sites ?? {};
+    if (!hasChanged([site, whole?.sites, own?.values ?? whole?.differences, (own || whole)?.invalid, lagging, problems.sites?.detail])) return;
+    if (!sites) return redrawn(element, problems.sites && problems.sites.code !== "not_allowed" && trouble(problems.sites));
     redrawn(element, card("Values by site",
-      h("p", {}, h("label", {}, "Show ", h("select", { "aria-label": "Site", onchange: choose }, h("option", { value: "" }, "where the sites differ"),
+      h("p", {}, h("label", {}, "Show ", h("select", { "aria-label": "Site", onchange: ({ target }) => chooseSite(target.value) }, h("option", { value: "" }, "where the sites differ"),
         whole.sites.map((name) => h("option", { value: name, selected: name === site }, name)))), quiet(" The other lists show the base, which clients of the coordinator read.")),
-      (own || whole).invalid.map(invalidSites), table("Values by site", ["Name", "Value", "Section", "Sites"], rows, null)));
+      (own || whole).invalid.map(invalidSites), unconfirmedSites(lagging), table("Values by site", ["Name", "Value", "Section", "Sites"], valueRows(prefix, schema?.settings ?? [], sites), null)));
   }
-  function fail(problem) {
-    site = "";
-    hasChanged(null);
-    onOwnValues(new Map());
-    redrawn(element, problem && problem.code !== "not_allowed" && trouble(problem));
-  }
-  // `version` changes with the folder's keys.
-  async function load(schema, version) {
-    if (!schema?.has_sections && !(firstSite && schema?.is_owned)) return fail(null);
-    if (loaded?.version === version && Date.now() < loaded.until) return;
-    loaded = { version, until: Date.now() + RELOAD_MS };
-    await draw(schema).catch(fail);
-  }
-  return { element, load };
+  return { element, draw };
 }

@@ -135,6 +135,8 @@ async def test_an_edit_neither_overwrites_another_change_unasked_nor_revives_an_
     await keys.click("Save")
     await keys.expect("The key has expired or has been deleted")
     assert await keys.get("renewed") is None
+    await keys.click("Cancel")
+    await keys.click("Discard edits")
     keys.person.wrong.clear()  # the browser logs a rejection if the lease has ended too
 
 

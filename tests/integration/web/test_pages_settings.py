@@ -73,6 +73,12 @@ def cells(keys, name, table="Settings"):
     )
 
 
+async def write_at_once(keys, button):
+    """No server answers here, so no site could try a change."""
+    await keys.page.get_by_label("Urgent").last.check()
+    await keys.click(button)
+
+
 async def test_a_folder_lists_its_settings_and_its_programs_as_text(keys):
     await keys.put("shop/pin", "4711")
     revision = await keys.put("shop/price", "13")
@@ -128,16 +134,16 @@ async def test_a_switch_and_a_list_write_after_a_question_and_never_over_another
     await expect(switch).to_be_checked()
     assert await keys.get("shop/checkout") is None
     await switch.click()
-    await keys.click("Change")
+    await write_at_once(keys, "Change")
     await expect(switch).not_to_be_checked()
     assert (await keys.get("shop/checkout"))["value"] == "false"
     await level.select_option(HOSTILE)
     await keys.put("shop/level", "debug")
-    await keys.click("Change")
+    await write_at_once(keys, "Change")
     await keys.expect("Somebody else has changed the key")
     await expect(level).to_have_value("debug")
     await level.select_option(HOSTILE)
-    await keys.click("Change")
+    await write_at_once(keys, "Change")
     await expect(level).to_have_value(HOSTILE)
     assert (await keys.get("shop/level"))["value"] == HOSTILE
 
@@ -147,7 +153,7 @@ async def test_an_unset_setting_can_be_set_to_a_value_that_its_schema_allows(key
     await keys.page.get_by_role("link", name="Set /kv/shop/db/port").click()
     for value, result in (("many", "the schema rejects"), ("7000", "The key was saved")):
         await keys.page.get_by_role("textbox", name="Value").fill(value)
-        await keys.click("Save")
+        await write_at_once(keys, "Save")
         await keys.expect(result)
     assert (await keys.get("shop/db/port"))["value"] == "7000"
 
@@ -176,9 +182,9 @@ async def test_a_password_under_the_documents_schema_is_masked_everywhere_and_ca
     await expect(field := keys.page.get_by_role("textbox", name="Value")).to_have_value("")
     await field.fill("hunter4")
     await keys.put("legacy/password", "hunter5")
-    await keys.click("Save")
+    await write_at_once(keys, "Save")
     await keys.expect("Somebody else has changed the key")
-    await keys.click("Save")
+    await write_at_once(keys, "Save")
     await check_masked()
     await keys.click("Overwrite")
     await keys.expect("The key was saved")
@@ -215,27 +221,27 @@ async def test_a_site_lists_its_folders_and_programs_and_links_to_its_values(key
     await expect(cells(keys, "tax", "by site")).to_have_text(["tax", "21", "Base", "hq"])
 
 
-async def test_a_folder_shows_its_staged_change_and_why_it_went_back(keys):
+async def test_an_abort_of_a_change_that_has_just_ended_says_so(keys):
     stages = [{"selector": "1", "sites": ["b001"]}, {"selector": "rest", "sites": ["b002", "b003"]}]
     change = {"prefix": "/kv/shop/", "id": "c1", "author": "ci", "stage": 1, "stages": stages, "is_delivered": True}
 
     async def add_change(route):
-        await route.fulfill(json=await (await route.fetch()).json() | {"staged": [change]})
+        await route.fulfill(json={"change": change})
 
-    await keys.page.route("**/kv/readers?*", add_change)
+    await keys.page.route("**/kv/staged?*", add_change)
     try:
         change |= {"state": "running", "waits_for": "till on b001-a"}
         await keys.person.go("keys?folder=shop/")
-        await keys.expect("The staged change by ci is in stage 1 of 2It waits for till on b001-a.")
-        await keys.expect("Sites1 of 3 have the candidate")
+        await keys.expect("The change by ci is in stage 1 of 2It waits for till on b001-a.")
+        await keys.expect("Sites1 of 3 have the new values")
         await keys.click("Abort")
         async with keys.page.expect_request("**/kv/abort") as request:
             await keys.click("Abort")
         assert (await request.value).post_data_json == {"prefix": "/kv/shop/", "id": "c1"}
         await keys.expect("The change had already ended, so nothing was aborted")
-        change |= {"state": "went_back", "cause": "rejected by till on b001-a", "reason": HOSTILE}
+        change |= {"state": "went_back", "cause": "rejected by till on b001-a", "reason": HOSTILE, "has_problem": True}
         await keys.page.reload()
-        await keys.expect(f"went back in stage 1 of 2rejected by till on b001-a: {HOSTILE}")
+        await keys.expect(f"went back in stage 1 of 2Rejected by till on b001-a: {HOSTILE}")
     finally:
         await keys.page.unroute_all(behavior="ignoreErrors")
 

@@ -11,20 +11,28 @@ _WORDS: Mapping[str, tuple[object, ...]] = {"boolean": (True, False), "null": (N
 
 
 def find(
-    shape: key_shapes.Shape, folder: str, stored: Mapping[str, bytes], defaults: object = None
+    shape: key_shapes.Shape,
+    folder: str,
+    stored: Mapping[str, bytes],
+    defaults: object = None,
+    *,
+    is_needed: bool = True,
 ) -> Iterator[browsing.Setting]:
     """Yield each setting that the schema names. `stored` has the folder's keys, by their absolute names. The
-    `defaults` of an enclosing object apply only while no key lies within that object.
+    `defaults` of an enclosing object apply only while no key lies within that object. An object that is
+    not `is_needed` requires nothing until then.
     """
-    if not isinstance(defaults, Mapping) or any(key.startswith(folder) for key in stored):
+    has_keys = any(key.startswith(folder) for key in stored)
+    if not isinstance(defaults, Mapping) or has_keys:
         defaults = {}
     for name in shape.names:
         child, key = shape.child(name), folder + name
         default = defaults.get(
             name, next((part["default"] for part in child.parts if "default" in part), msgspec.UNSET)
         )
+        must_be_set = (is_needed or has_keys) and name in shape.required and default is msgspec.UNSET
         if child.names and stored.get(key, b"{}") == b"{}":
-            yield from find(child, f"{key}/", stored, default)
+            yield from find(child, f"{key}/", stored, default, is_needed=must_be_set or key in stored)
             continue
         types = child.types | {"string"} if child.choices else child.types
         choices = () if child.holds_secret else _choices(child)
@@ -35,10 +43,15 @@ def find(
             description=next((str(part["description"]) for part in child.parts if "description" in part), ""),
             default=None if default is msgspec.UNSET or child.holds_secret else _text(default),
             is_required=name in shape.required,
+            is_missing=must_be_set and not (child.holds_secret or _is_set(key, stored)),
             is_secret=child.is_secret,
             choices=choices,
             choice=value if value in choices else None,
         )
+
+
+def _is_set(key: str, stored: Mapping[str, bytes]) -> bool:
+    return key in stored or any(one.startswith(f"{key}/") for one in stored)
 
 
 def is_number(setting: browsing.Setting, value: bytes) -> bool:
