@@ -110,11 +110,13 @@ def _price(value):
     value=("good", "wrong", "crashing"),
 )
 def stage_settings(world, value):
-    """The command is killed as soon as the change has started."""
+    """The command names its pilot, which is then never replaced. It is killed as soon as the change has started."""
     if not _has_programs(world):
         return
-    price = _price(value)
-    command = world.start(_words(FOLDER, f"price: {price}", *STAGES), world.desk)
+    price, programs = _price(value), _notes(world).programs
+    servers = sorted(one.server for one in programs if one.process.is_alive) or [programs[0].server]
+    stages = ("--stages", f"site:{document.site_of(world.document, servers[0])},rest", *STAGES[2:])
+    command = world.start(_words(FOLDER, f"price: {price}", *stages), world.desk)
     KERNEL.run(2 * START_S, lambda: "stage 1 of" in command.streams.output or not command.is_alive)
     if command.is_alive:
         KERNEL.end(command, -signal.SIGKILL)
