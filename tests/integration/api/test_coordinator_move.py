@@ -136,7 +136,7 @@ def test_tiercasts_own_clients_follow_the_move_without_a_pause(system):
 
     assert f"TIERCAST_SERVER must change to https://{NEW}:8443" in system.must("plan", "system.json")
     system.must("apply", "system.json", "--yes")
-    system.must("kv", "put", "shop/banner", "two", "--no-wait")
+    system.must("kv", "put", "shop/banner", "two", "--urgent", "--no-wait")
     system.wait_for("two", [*SCRIPTS, *commands])
     system.programs["lock"].communicate(b"\n")
     assert system.programs["lock"].returncode == 0, system.log("lock").read_text()

@@ -6,6 +6,7 @@ Invariants:
 - If programs were awaited, a wait succeeds only if one has confirmed the change, or their servers have gone offline.
 """
 
+import contextlib
 import shlex
 from typing import Any, Final
 
@@ -89,7 +90,7 @@ def await_programs(
         if text := "\n".join((*programs * is_about_programs, *reader_text.describe_gaps(rest, wait.site), *servers)):
             (console.say if wait.is_explicit else console.message)(text)
     if state.rejected or state.callback_failed:
-        console.message(f"hint: {_advise(prefix.rpartition('/')[0] + '/', state, written)}")
+        console.message(f"hint: {_advise(console, prefix.rpartition('/')[0] + '/', state, written)}")
         return exits.Exit.FAILED
     if any(wait.site in one.sites for groups in state.invalid_sites.values() for one in groups):
         return exits.Exit.FAILED
@@ -199,7 +200,7 @@ def _await_servers(console: session.Session, prefix: str, revision: int, left_s:
     return None
 
 
-def _advise(folder: str, state: readers.Readers, written: int) -> str:
+def _advise(console: session.Session, folder: str, state: readers.Readers, written: int) -> str:
     if _has_only_replaced_rejections(state) and not written:
         left = durations.format_duration(round(max(one.expires_s for one in state.readers)) + 1)
         return f"if that process was replaced, its rejection ends in {left}; --timeout 6m waits long enough for any pod"
@@ -210,6 +211,9 @@ def _advise(folder: str, state: readers.Readers, written: int) -> str:
         == state.rejected
     ):
         return "the programs use the current keys, so check their secrets with `tiercast secret status`"
+    with contextlib.suppress(errors.TiercastError):  # a hint must not hide the rejection
+        if not key_requests.read_history_blocking(console.client(), folder, 1, prefix=True).recorded:
+            return "the values stay in the folder, which has no history; write correct ones"
     name = shlex.quote(wording.escape_line_breaks(folder.removeprefix(key_names.ROOT) or folder))
     return (
         f"the values stay in the folder; correct them, or find earlier ones with `tiercast kv history {name} --prefix`"
