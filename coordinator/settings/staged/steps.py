@@ -77,7 +77,7 @@ async def evaluate(
         if change:
             await guarded.check_result(space, change, operations, is_complete=not after.sections)
         elif schema is None:
-            await space.check_schemas(transactions.Branches(success=operations))
+            await space.check_schemas(transactions.Branches(success=operations, is_guarded=True))
     if is_checked and schema and after.base.values and not (problems or after.sections):
         validator = validation.Validator(folder, after.checkers)
         problems += await anyio.to_thread.run_sync(validator.of_site, after.base.values)

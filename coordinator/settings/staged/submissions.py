@@ -11,7 +11,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator.keys import guarded, operations, site_changes
-from coordinator.keyspace import key_access, owned_folders
+from coordinator.keyspace import key_access, owned_folders, required_keys
 from coordinator.keyspace.sites import sections
 from coordinator.keyspace.stages import record
 from coordinator.request import context
@@ -243,6 +243,13 @@ class _Submission:
         ctx, folder = self._ctx, base.folder
         if not await self._is_unchanged(base):
             return _CONFLICT
+        if not self._request.folder:  # only the request shows whether it deletes the whole folder on purpose
+            deleted_keys = ((key, one.prefix) for key, one in self._keys if one.value is None)
+            removals = [
+                (commands.delete_prefix if is_prefix else commands.delete)(key) for key, is_prefix in deleted_keys
+            ]
+            if len(removals) == len(self._keys):
+                await required_keys.check(ctx.store, self._space.schemas, self._owned, removals, is_guarded=False)
         outcome = (await steps.evaluate(ctx, folder, new)).outcome
         await anyio.to_thread.run_sync(site_changes.record_writes, outcome)  # fails now if the table would be too large
         size_bytes = len(msgspec.msgpack.encode((new, steps.find_replaced(self._owned, base, new))))

@@ -244,6 +244,13 @@ async def test_a_deletion_of_a_prefix_is_staged(world):
     assert await world.values("till/printer/") == {}
 
 
+async def test_the_last_required_key_goes_only_with_its_whole_folder(world):
+    await world.own({"type": "object", "required": ["banner"]}, {"printer/port": None}, prefix="till/")
+    assert "banner" in (await submit(world, {"till/banner": None}, "usage"))["detail"]
+    deletion = staged_changes.Write(key="till/", value=None, prefix=True)
+    assert (await submit(world, {}, writes=(deletion,), verb=V.KV_PLAN_STAGES)).outcome == "staged"
+
+
 async def test_a_change_that_is_too_large_to_stage_says_so(world, monkeypatch):
     monkeypatch.setattr(limits, "KV_STAGED_BYTES", 10)
     await submit(world, {"till/banner": "Hello"}, "too_large", stages=("1",))
