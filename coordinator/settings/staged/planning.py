@@ -79,7 +79,7 @@ class Planner:
                 f"{shown} is not published, so no site can get a change before the others",
                 hint=f"nothing was written; leave out --stages, or run `tiercast kv configure {shown} --publish`",
             )
-        selection.choose(self._selectors, self._match_sites(), {}, ())  # reports a typo before any server is asked
+        selection.choose(self._selectors, self._match_sites(), {}, ())  # reports a typo before the survey
 
     def _match_sites(self) -> Mapping[str, set[str]]:
         if not self._matches:

@@ -99,8 +99,8 @@ async def test_a_wrong_value_reaches_one_site_and_counts_as_gone_back_until_the_
     assert [site for site, seen in world.seen.items() if any(WRONG in one.values() for one in seen)] == ["b1"]
     await world.put("till/counter", "1")
     await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
-    asked = [await read(world, one, key=not one.endswith("/")) for one in ("till/", "till/banner", "till/counter")]
-    assert [one.has_gone_back for one in asked] == [True, True, False]
+    found = [await read(world, one, key=not one.endswith("/")) for one in ("till/", "till/banner", "till/counter")]
+    assert [one.has_gone_back for one in found] == [True, True, False]
     await submit(world, {"till/counter": "2"}, urgent=True)
     assert not (await read(world)).has_gone_back
 
