@@ -143,7 +143,7 @@ class Chain:
         """The builder of Tiercast's own releases, and the launcher of each server that runs from a release."""
         self.notes = {}
         """What one action leaves for a later one."""
-        self._agents, self._help, self._releases = {}, {}, 0
+        self._agents, self._releases = {}, 0
         self._environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(root), "LC_ALL": "C.UTF-8", "COLUMNS": "200",
             "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"), "TIERCAST_DEFAULT_USER": "root",
@@ -184,29 +184,14 @@ class Chain:
             raise SetupError(f"`tiercast {' '.join(map(str, words))}`: {done.stdout}{done.stderr}")
         return done.stdout
 
-    def offers(self, command, option):
-        """Whether the release under test has this option."""
-        if command not in self._help:
-            pages = (self.run(*command.split(), flag).stdout for flag in ("--help-all", "--help"))
-            self._help[command] = next(filter(None, pages), "")
-        return option in self._help[command]
-
-    @property
+    @functools.cached_property
     def no_wait(self):
-        """The options for a write of keys that must not depend on servers and programs."""
-        return ("--urgent", "--no-wait") if self.offers("kv put", "--urgent") else ()
-
-    @functools.cached_property
-    def _has_exec(self):
-        return self.offers("exec", "--stop-on-failure")
-
-    @functools.cached_property
-    def has_outbox(self):
-        return self.offers("kv take", "--follow")
+        """The options for a write of keys that must not depend on servers and programs. Release 0.12.0 needs none."""
+        return ("--urgent", "--no-wait") if "--urgent" in self.run("kv", "put", "--help").stdout else ()
 
     def apply(self, *options, wait="20s", token=""):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
-        if self.signs_token and self.offers("apply", "--overwrite"):  # the team and the operator share this file
+        if self.signs_token:  # the team and the operator share this file
             options = (*options, "--overwrite")
         return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options, token=token)
 
@@ -241,7 +226,7 @@ class Chain:
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
-            "keys": {"publish": ["flags/"], **({"outbox": ["sales/{site}/{server}/"]} if self.has_outbox else {})},
+            "keys": {"publish": ["flags/"], "outbox": ["sales/{site}/{server}/"]},
             "templates": {"redis": redis, "single-redis": {**redis, "params": single},
             "shop": {"type": "process", "params": shop_params}, "report": report},
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"],
@@ -249,7 +234,7 @@ class Chain:
             "servers": {name: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, number)}} for number,
             name in enumerate(head_office, 1)},
             "roles": core,
-            **({"exec": {"user": "nobody"}} if self._has_exec else {}),
+            "exec": {"user": "nobody"},
             "structure": {network.HEAD_OFFICE: head_office},
             **({"applications": {"signs": self._signs()}} if self.signs else {}),
             **({"grants": {"signs": {"users": [SIGNS_USER]}}} if self.signs_token else {}),

@@ -16,7 +16,7 @@ NGINX = "pid {root}/web.pid; events {{ worker_connections {{{{ key('flags/web/co
 
 
 def _calm_branches(chain):
-    return [(name,) for name in chain.branches if chain.is_calm(name) and chain.offers("kv", "render")]
+    return [(name,) for name in chain.branches if chain.is_calm(name)]
 
 
 @step(_calm_branches)
@@ -38,8 +38,8 @@ def render_file_offline(chain, name):
 
 
 def _with_nginx(chain):
-    is_offered = shutil.which("nginx") and chain.offers("kv render", "--acknowledge")
-    return [one for one in _calm_branches(chain) if is_offered and time.monotonic() >= chain.notes.get("frozen", 0)]
+    has_nginx = shutil.which("nginx")
+    return [one for one in _calm_branches(chain) if has_nginx and time.monotonic() >= chain.notes.get("frozen", 0)]
 
 
 def _apply(chain, connections, *options):

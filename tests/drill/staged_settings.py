@@ -35,7 +35,7 @@ DISTURBANCES = {"crash": _crash, "scale": _scale, "rename": _rename}
 
 def _choices(chain):
     is_calm = all(map(chain.is_calm, chain.branches)) and time.monotonic() >= chain.notes.get("frozen", 0)
-    if not is_calm or len(chain.branches) < 2 or "--stages" not in chain.run("kv", "apply", "--help").stdout:
+    if not is_calm or len(chain.branches) < 2:
         return []
     usual = [(value, fault) for value in ("good", "exits", "exits-late") for fault in ("none", "cut")]
     return usual + [("good", fault) for fault in DISTURBANCES] + [("exits-later", "none"), ("exits-later", "rename")]

@@ -10,7 +10,7 @@ from tests.drill.steps import step
 
 def _choices(chain):
     is_frozen = time.monotonic() < chain.notes.get("frozen", 0)
-    if is_frozen or not chain.offers("kv apply", "--require-pilot") or not all(map(chain.is_calm, chain.branches)):
+    if is_frozen or not all(map(chain.is_calm, chain.branches)):
         return []
     return [(name,) for name in chain.branches]
 

@@ -37,15 +37,13 @@ class Folder:
         """Apply wrong files, return to the result of an earlier `apply`, and return the violations."""
         revisions = {item["mod_revision"] for item in self.apply("wrong")["items"] if item["value"] != "on"}
         violations = [] if len(revisions) == 1 else [f"`kv apply` has written at the revisions {revisions}"]
-        if self._system.has_owned_folders:
-            violations += self._compete()
+        violations += self._compete()
         self._team.retry("revert", PREFIX, "--prefix", "--to", str(before["revision"]), "--yes", *self._after_a_fault)
         if (actual := _values(self._read())) != _values(before):
             violations.append(f"`kv revert` has left {actual} instead of {_values(before)}")
-        if self._system.has_owned_folders:
-            words = (*self._prepare(stamp, [stamp]), "--dry-run", "--detailed-exitcode")
-            if (ran := self._team.retry(*words, codes=(0, DIFFERS, schemas.REJECTED))).returncode:
-                violations.append(f"`kv revert` has not restored the schema: {ran.stdout}{ran.stderr}")
+        words = (*self._prepare(stamp, [stamp]), "--dry-run", "--detailed-exitcode")
+        if (ran := self._team.retry(*words, codes=(0, DIFFERS, schemas.REJECTED))).returncode:
+            violations.append(f"`kv revert` has not restored the schema: {ran.stdout}{ran.stderr}")
         return violations
 
     def _compete(self):

@@ -100,30 +100,26 @@ class Readers:
     def start(self):
         system, world, folder = self._system, self._system.world, str(self._folder)
         inside = team.Team(system, "reader", f"kv:{PREFIX}:r", f"reveal:{PREFIX}").inside
-        if system.has_owned_folders:
-            self._rotate_password()
-            self._team.retry(*self._prepare("first", PORT))
-        else:
-            self._write("first", PORT)
-        arguments = [folder, str(SLOW_S), PREFIX if system.has_owned_folders else ""]
+        self._rotate_password()
+        self._team.retry(*self._prepare("first", PORT))
+        arguments = [folder, str(SLOW_S), PREFIX]
         world.launch("settings", [*inside, self._python, "-B", "-c", FORKED_WORKER, *arguments])
         self._wait_for("first current", "blocking", "asyncio")
         cache = shutil.copy(f"{folder}/live.cache", f"{folder}/exec.cache")  # a busy machine can look like an outage
         options = [PREFIX, "--restart", "--cache", cache]
         world.launch("exec", [*inside, cluster.command(), "kv", "exec", *options, "--", "sh", "-c", PROGRAM, folder])
         self._wait_for("first current", "exec")
-        if system.has_local_reports:
-            directory = str(world.directory(LOCAL_SERVER))
-            read = ("kv", "get", f"{PREFIX}stamp", "--local", "--dir", directory)
-            system.wait(lambda: not world.run(*read).code, f"{LOCAL_SERVER} has the settings")
-            world.launch("local", [self._python, "-B", "-c", LOCAL_PROGRAM, folder, str(SLOW_S), directory])
-            self._wait_for("first", "local")
+        directory = str(world.directory(LOCAL_SERVER))
+        read = ("kv", "get", f"{PREFIX}stamp", "--local", "--dir", directory)
+        system.wait(lambda: not world.run(*read).code, f"{LOCAL_SERVER} has the settings")
+        world.launch("local", [self._python, "-B", "-c", LOCAL_PROGRAM, folder, str(SLOW_S), directory])
+        self._wait_for("first", "local")
 
     def follow(self, stamp):
         """Check that all readers get a change, and that the clients then keep it despite a typo."""
         self._write(stamp, PORT)
         self._wait_for(f"{stamp} current", "blocking", "asyncio", "exec")
-        self._wait_for(stamp, *(["local"] if self._system.has_local_reports else []))
+        self._wait_for(stamp, "local")
         self._write(f"after-{stamp}", TYPO)
         self._wait_for(f"{stamp} invalid", "blocking", "asyncio")
 

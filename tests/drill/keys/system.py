@@ -40,10 +40,6 @@ class System(outage_system.System):
     """The methods that send requests must be called in the operator's network."""
 
     within_s = PATIENCE_S
-    has_owned_folders = True
-    """False for the releases up to 0.9.0, whose programs acknowledge no settings either."""
-    has_local_reports = True
-    """False for the releases up to 0.10.0, in which the programs that read a server's copy do not acknowledge."""
     country = "de"
     """The label of the branch."""
 

@@ -10,19 +10,16 @@ from tiercast.connection import contexts
 
 
 class Team:
-    """Before release 0.10.0, which added owned folders, the administrator runs the commands and no schema is set."""
-
     def __init__(self, system, name, *scopes):
         self._system, world = system, system.world
-        file = world.root / f"{name}.context" if system.has_owned_folders else world.context_file
+        file = world.root / f"{name}.context"
         self.inside = [*world.inside[outage_system.OPERATOR], "env", f"{contexts.VARIABLE}={file}"]
         """The words that start a program on the operator's machine, with the team's token."""
-        if system.has_owned_folders:
-            create = ("admin", "token", "create", name, *(f"--scope={scope}" for scope in scopes))
-            token = system.wait(lambda: world.run(*create).last, f"a token of {name}")
-            known = contexts.read(world.context_file)
-            admin = known.contexts[known.current]
-            contexts.write_context(file, name, admin.server, admin.ca.encode(), token)
+        create = ("admin", "token", "create", name, *(f"--scope={scope}" for scope in scopes))
+        token = system.wait(lambda: world.run(*create).last, f"a token of {name}")
+        known = contexts.read(world.context_file)
+        admin = known.contexts[known.current]
+        contexts.write_context(file, name, admin.server, admin.ca.encode(), token)
 
     def kv(self, *words):
         """Run a subcommand of `kv`, and return its `CompletedProcess`."""
@@ -55,5 +52,4 @@ class Team:
         file, schema_file = (self._system.world.root / f"{name}.{kind}" for kind in ("yaml", "schema.json"))
         file.write_text(text, encoding="utf-8")
         schema_file.write_text(json.dumps(schema), encoding="utf-8")
-        options = ("--schema", str(schema_file)) if self._system.has_owned_folders else ()
-        return ("apply", str(file), prefix, *options, "--prune", "--yes")
+        return ("apply", str(file), prefix, "--schema", str(schema_file), "--prune", "--yes")
