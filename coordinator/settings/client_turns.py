@@ -11,9 +11,9 @@ from tiercast.api import readers
 from tiercast_core.propagation.keys import live_turns, reader_table, turn_grants, turns
 
 
-class _Trials:
+class _Queues:
     def __init__(self) -> None:
-        self.by_change: dict[int, dict[reader_table.Key, live_turns.Trial]] = {}
+        self.by_change: dict[int, dict[reader_table.Key, live_turns.Queue]] = {}
         """By the revision at which the change has been written, and by account, folder and program."""
 
 
@@ -31,20 +31,20 @@ def answer(ctx: context.RequestContext, account: str, ack: readers.Ack) -> reade
 
 def _answer_live_process(ctx: context.RequestContext, account: str, ack: readers.Ack) -> readers.Acked:
     assert ctx.kv is not None, "the leader always has a keyspace"
-    table, trials, key = ctx.component(followers.Reports).table, ctx.component(_Trials), (account, ack.prefix, ack.id)
+    table, queues, key = ctx.component(followers.Reports).table, ctx.component(_Queues), (account, ack.prefix, ack.id)
     processes = len(table.by_folder.get(ack.prefix, ()))
     acked = readers.Acked(next_s=min(max(turns.ASK_S, processes / turns.ASKS_PER_S), readers.REPORT_S))
     if not ctx.kv.usage.is_counted or ctx.kv.usage.revision < ack.staged:
         return acked
     running = {one.change.revision: one.record for one in _list_written(ctx, "")}
-    trials.by_change = {revision: own for revision, own in trials.by_change.items() if revision in running}
+    queues.by_change = {revision: own for revision, own in queues.by_change.items() if revision in running}
     if ack.staged not in running:
         return msgspec.structs.replace(acked, turn=readers.TurnDecision(is_granted=True))
     if (entry := table.get(key)) is None or entry.ack is not ack or ack.closed:  # the report is dropped or delayed
         return acked
-    own, program = trials.by_change.setdefault(ack.staged, {}), (account, ack.prefix, ack.program)
+    own, program = queues.by_change.setdefault(ack.staged, {}), (account, ack.prefix, ack.program)
     if program not in own:
-        own[program] = live_turns.Trial(_find_terms(running[ack.staged], account, ack.program))
+        own[program] = live_turns.Queue(_find_terms(running[ack.staged], account, ack.program))
     decision = own[program].decide(table, key, ctx.clock.monotonic(), is_collecting=followers.collecting_s(ctx) > 0)
     if decision is None:
         return acked

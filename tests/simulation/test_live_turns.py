@@ -33,7 +33,7 @@ class Service:
             self.report(one)
 
     def elect(self, collecting_s=followers.COLLECTING_S):
-        self.table, self.trial = reader_table.Table(), live_turns.Trial(self.terms)
+        self.table, self.queue = reader_table.Table(), live_turns.Queue(self.terms)
         self.complete_at = self.now + collecting_s
 
     def report(self, one, **fields):
@@ -50,7 +50,7 @@ class Service:
 
     def ask(self, one):
         key = self.report(one, staged=NEW, has_waited=one.has_waited)
-        decision = self.trial.decide(self.table, key, self.now, is_collecting=self.now < self.complete_at)
+        decision = self.queue.decide(self.table, key, self.now, is_collecting=self.now < self.complete_at)
         if decision and decision.is_granted:
             one.revision, one.ends_at = NEW, self.now + self.lifetime_s
             self.taken_at.setdefault(one.replica, self.now)
@@ -121,7 +121,7 @@ def test_a_lost_connection_is_no_failure():
     assert (len(service.run().taken_at), service.rejection) == (3, "")
 
 
-def test_a_process_that_starts_beside_the_first_one_does_not_take_its_place():
+def test_a_process_that_starts_while_the_first_one_runs_does_not_take_its_place():
     service = Service(lifetime_s=15, restart_s=math.inf).run(5)
     service.starts[3] = service.now
     assert (len(service.run().taken_at), "has not been restarted" in service.rejection) == (1, True)

@@ -35,7 +35,8 @@ def _choose_nouns(listed: Sequence[readers.Reader]) -> tuple[str, str]:
 
 
 def summarise(state: readers.Readers, written: int = 0) -> str:
-    total = state.current + state.waiting + state.rejected + state.callback_failed
+    listed = sum(one.state == readers.CURRENT for one in state.readers)  # more than counted after `discount_overrides`
+    total = max(state.current, listed) + state.waiting + state.rejected + state.callback_failed
     nouns = _choose_nouns([one for one in state.readers if one.state in _COUNTED])
     programs, settings = wording.count(total, *(f"reporting {one}" for one in nouns)), written and f"revision {written}"
     text = f"{state.current} of {programs} {'uses' if total == 1 else 'use'} {settings or 'the current settings'}"

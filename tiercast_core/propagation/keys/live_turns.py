@@ -52,7 +52,7 @@ class _First:
             self.accepted_at = entry.reported_at
 
 
-class Trial:
+class Queue:
     """The turns of one program during one staged change."""
 
     def __init__(self, terms: Terms) -> None:

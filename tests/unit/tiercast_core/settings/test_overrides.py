@@ -33,4 +33,6 @@ def test_only_a_write_of_the_overridden_key_is_not_confirmed():
     state = readers.Readers(revision=9, current=1, readers=(web,))
     named = 0, ["warning: no effect on web on h (pid 1), where a variable overrides a"]
     assert [count(5, "/kv/s/"), count(9, "/kv/s/a")] == [named] * 2
+    left = reader_text.discount_overrides(state, 5, "/kv/s/")[0]
+    assert reader_text.summarise(left, 5) == "0 of 1 reporting program uses revision 5"
     assert [count(9, "/kv/s/"), count(0, "/kv/s/"), count(9, "/kv/s/b")] == [(1, [])] * 3
