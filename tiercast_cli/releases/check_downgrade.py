@@ -8,8 +8,8 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 
 
-@click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.12.0"))
-@click.argument("release", type=click.Choice([compatibility.PREVIOUS_RELEASE]))
+@click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade"))
+@click.argument("release", type=click.Choice([compatibility.PREVIOUS_RELEASE]), default=compatibility.PREVIOUS_RELEASE)
 @options.system
 @printing.output_option("table", "json", "yaml")
 def check_downgrade(release: str, form: str) -> int:

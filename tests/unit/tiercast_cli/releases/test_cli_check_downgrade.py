@@ -32,6 +32,6 @@ BY_HAND, ROLLBACK = "do not install 0.12.0 by hand", "tiercast upgrade rollback"
 def test_warnings_change_the_summary_but_not_the_exit_code(tmp_path, warnings, command, summary):
     cli = terminal.Terminal(tmp_path)
     cli.system.answers[base.Verb.DOWNGRADE] = compatibility.Downgrade("0.12.0", (), warnings, command)
-    done = cli.run("check-downgrade", "0.12.0")
+    done = cli.run("check-downgrade")
     assert (done.exit, done.out) == (0, f"{summary}\n")
     assert done.stderr.splitlines() == [f"warning: {warning}" for warning in warnings]
