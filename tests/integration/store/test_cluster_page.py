@@ -249,7 +249,7 @@ def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
     old, new = archives
     with empty_machines() as machines:
         _form_from_archive(machines, old)
-        machines.meanings = {new.name: f"{new} --stage-time 1s"}
+        machines.meanings = {"tiercast-VERSION.tar.zst": f"{new} --stage-time 1s"}
         with machines.with_client() as client:
             machines.type_block("tiercast upgrade tiercast-")
             assert _versions(machines) == {program.VERSION}
@@ -264,7 +264,7 @@ def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
 def test_a_cluster_that_was_never_upgraded_is_downgraded_by_hand(archives):
     old, new = archives
     stop, install, start = _block("systemctl start tiercast")
-    assert (install.split()[1:3], start) == (["python3", old.name], "c3$ systemctl start tiercast")
+    assert (install.split()[1:3], start) == (["python3", "tiercast-PREVIOUS.tar.zst"], "c3$ systemctl start tiercast")
     with empty_machines() as machines:
         _form_from_archive(machines, new)
         with machines.with_client():
