@@ -156,4 +156,7 @@ def _is_habit(restarted_ago_s: Iterable[float], failed_changes: Periods) -> bool
     """Recognise a batch worker or a server that recycles its workers, but not a crash loop that has ended."""
     ages_s = sorted(age_s for age_s in restarted_ago_s if age_s <= REPEAT_S and not _is_within(age_s, failed_changes))
     pauses_s = [older_s - newer_s for newer_s, older_s in itertools.pairwise(ages_s)]
-    return bool(pauses_s) and ages_s[0] <= PAUSES * statistics.median(pauses_s)
+    if not pauses_s:
+        return False
+    upper_quartile_s = sorted(pauses_s)[(len(pauses_s) - 1) * 3 // 4]  # the runs of a batch worker vary in length
+    return ages_s[0] <= PAUSES * max(statistics.median(pauses_s), upper_quartile_s)

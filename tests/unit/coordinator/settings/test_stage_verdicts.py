@@ -226,6 +226,12 @@ def test_a_repaired_batch_worker_may_end_in_the_ordinary_way_again(cause):
     assert stage.at(10, with_causes(crashed(10, 4, 8, one=POD), cause, cause)) == PASS
 
 
+def test_a_batch_worker_whose_runs_vary_keeps_its_habit_during_a_long_one():
+    ages_s = 111.0, 104.0, 96.0, 80.0, 73.0, 56.0, 50.0, 43.0, 37.0, 22.0
+    stage = Stage(changed(POD, failed_ago_s=ages_s), is_last=True)
+    assert stage.at(10, crashed(10, 2, 9, one=POD)) == PASS
+
+
 def test_no_exits_are_called_ignored_if_there_were_none():
     stage = Stage(changed(POD, failed_ago_s=(6.0, 3.0)), is_last=True)
     assert [stage.at(now, changed(POD, failed_ago_s=(now + 6.0, now + 3.0))) for now in (0, 10)] == [WAIT, PASS]
