@@ -117,7 +117,7 @@ export function keyWrites(reload, prefix = null) {
   const unfinished = new Set();
 
   async function carryOut(place, write, verb) {
-    const name = prefix === null ? "" : ` ${visible(write.key.slice(prefix.length) || shortName(write.key))}`;
+    const name = prefix === null ? "" : ` "${visible(write.key.slice(prefix.length) || shortName(write.key))}"`;
     const [subject, problem] = [`Your change${name && ` of${name}`}`, h("div", {})];
     const readAgain = () => reload().catch((failure) => show(problem, trouble(failure))); // so that the user's next action starts from the new value
     show(place, banner("busy", `${subject} is being sent`));

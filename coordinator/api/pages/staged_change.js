@@ -20,7 +20,7 @@ function whereValuesAre(change) {
   if (change.state === "stuck" || change.state === "rejected") return "Its values are still in the folder.";
   if (change.state === "running") return !isWritten(change) && `The folder keeps its values until the last stage.${reached.length ? ` So far, the change has been sent to ${listing(reached)}.` : ""}`;
   if (isWritten(change)) return "Its values have been taken back from the folder.";
-  return reached.length ? `Its values never reached the folder, and have been withdrawn from ${count(reached.length, "site")}: ${listing(reached)}.` : "Nobody has received its values.";
+  return reached.length ? `Its values had been sent to ${count(reached.length, "site")} (${listing(reached)}), and never reached the folder.` : "Nobody has received its values.";
 }
 
 // `subject` names the change at the beginning of a sentence.

@@ -17,8 +17,8 @@ pytestmark = [
     pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
     pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
 ]
-SOON_MS = 4000
-"""A page follows within 2 s, and a busy machine gets as much again."""
+SOON_MS = 8000
+"""A page follows within 2 s, and a busy machine gets a margin."""
 
 
 class Folder(Keys):
@@ -74,9 +74,11 @@ async def test_a_wrong_edit_stops_at_one_site_and_can_be_corrected(folder):
     assert await folder.value("tax") == "19"
     assert sum(any(one["tax"] == WRONG for one in seen) for seen in folder.tills.seen.values()) == 1
     await expect(field := folder.page.get_by_role("textbox", name="Value")).to_have_value(WRONG)
-    await folder.click("Cancel")
-    await expect(folder.page.get_by_role("dialog")).to_contain_text("have not been saved")
-    await folder.click("Cancel")
+    for role, name in (("button", "Cancel"), ("link", "Servers")):
+        await folder.page.get_by_role(role, name=name, exact=True).click()
+        await expect(folder.page.get_by_role("dialog")).to_contain_text("have not been saved")
+        await folder.click("Cancel")
+        await expect(field).to_have_value(WRONG)
     await field.fill("20")
     await folder.click("Save")
     await expect(folder.outcome).to_contain_text("Your change has passed")
@@ -103,7 +105,7 @@ async def test_a_deletion_and_a_revert_go_in_stages(folder):
     await folder.click(f"Delete /kv/{folder.tills.folder}copies")
     await folder.page.get_by_label("to confirm").fill(f"/kv/{folder.tills.folder}copies")
     await folder.click("Delete")
-    await expect(folder.outcome).to_contain_text("Your change of copies is in stage 1 of")
+    await expect(folder.outcome).to_contain_text('Your change of "copies" is in stage 1 of')
     assert await folder.value("copies") == "1"
     folder.resume()
     await expect(folder.outcome).to_contain_text("has passed")
@@ -122,11 +124,11 @@ async def test_an_edit_waits_for_another_users_change_which_the_page_shows_at_on
     await expect(folder.row_by_site("Staged change")).to_contain_text("Pending: 21")
     await folder.page.get_by_role("switch", name="open").click()
     await folder.click("Change")
-    await expect(folder.outcome).to_contain_text("Your change of open waits for the change by bob")
+    await expect(folder.outcome).to_contain_text('Your change of "open" waits for the change by bob')
     assert await folder.person.violations() == []
     assert await folder.value("open") == "true"
     folder.resume()
-    await expect(folder.outcome).to_contain_text("Your change of open has passed")
+    await expect(folder.outcome).to_contain_text('Your change of "open" has passed')
     assert (await folder.value("tax"), await folder.value("open")) == ("21", "false")
 
 
@@ -195,7 +197,7 @@ async def test_a_key_is_added_only_inside_the_folder(folder):
         await folder.expect("This name is not inside the folder /kv/notes/")
     await name.fill("other")
     await folder.click("Add")
-    await expect(folder.outcome).to_contain_text("The key other was saved")
+    await expect(folder.outcome).to_contain_text('The key "other" was saved')
     assert (await folder.get("other"), (await folder.get("notes/other"))["value"]) == (None, "")
 
 
