@@ -69,6 +69,8 @@ class Planner:
         self._matches: dict[str, set[str]] = collections.defaultdict(set)
         """The named selectors of each site."""
         self._warnings: list[str] = []
+        self.has_reporting_program = False
+        """Whether `decide_without_values` has found one that reads the keys. Other roles may only have the right."""
 
     def check_selectors(self) -> None:
         if not (self._options.has_own_stages and self._selectors):
@@ -95,6 +97,7 @@ class Planner:
         """Return the decision if no program reads any of the keys. For unpublished keys, this needs no I/O."""
         ctx, selected = self._ctx, self._selected
         if followers.has_reports(ctx, selected):
+            self.has_reporting_program = True
             return None
         if await followers.may_lack_reports(ctx, selected):
             return _Found(outcome=staged_changes.COLLECTING, expected_s=followers.collecting_s(ctx))
@@ -102,8 +105,9 @@ class Planner:
             return _Found(outcome=staged_changes.UNREAD)
         sites = site_changes.audience(ctx, self._folder).sites
         seen = await surveys.observe(ctx, surveys.Question(self._folder.decode(), 0, sites))
-        is_read = any(owned_folders.touches(selected, one.prefix.encode()) for one in seen.programs)
-        if is_read or (seen.offline_sites and self._options.requires_pilot):
+        reading = [one for one in seen.programs if owned_folders.touches(selected, one.prefix.encode())]
+        self.has_reporting_program = any(one.state in observations.REPORTING for one in reading)
+        if reading or (seen.offline_sites and self._options.requires_pilot):
             return None
         if seen.collecting_s:
             return _Found(outcome=staged_changes.COLLECTING, expected_s=seen.collecting_s)

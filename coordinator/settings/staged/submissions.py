@@ -107,7 +107,9 @@ class _Submission:
         try:
             base = (await site_changes.read_content(self._space, folder))[0].base
         except errors.TooLargeError:
-            return await self._write(self._too_large(f"its folder has more than {limits.KV_CHECKED_KEYS} keys"))
+            if planner.has_reporting_program or options.has_own_stages:
+                raise _too_large(f"its folder has more than {limits.KV_CHECKED_KEYS} keys") from None
+            return await self._write(_Found(outcome=staged_changes.UNREAD))
         new = await self._parse(base)
         found = await planner.decide((await steps.evaluate(ctx, folder, new, is_checked=False)).outcome)
         if found.change is None:
@@ -138,12 +140,6 @@ class _Submission:
         return _Found(outcome=staged_changes.BUSY, running=change, expected_s=left_s)
 
     # --- at once ------------------------------------------------------------------------------------------------------
-
-    def _too_large(self, cause: str) -> staged_changes.Found:
-        text = f"the change cannot be staged, because {cause}"
-        if self._request.stages is not msgspec.UNSET:
-            raise errors.TooLargeError(text, hint="nothing was written; split the change, or write it with --urgent")
-        return _Found(outcome=staged_changes.UNTRIED, warnings=(f"no program has tried it first: {text}",))
 
     async def _write(self, found: staged_changes.Found) -> staged_changes.Found:
         """Write the change in one transaction, if that is the decision."""
@@ -254,10 +250,9 @@ class _Submission:
         await anyio.to_thread.run_sync(site_changes.record_writes, outcome)  # fails now if the table would be too large
         size_bytes = len(msgspec.msgpack.encode((new, steps.find_replaced(self._owned, base, new))))
         if size_bytes > limits.KV_STAGED_BYTES:
-            cause = f"it has {size_bytes} bytes with the earlier values (limit {limits.KV_STAGED_BYTES})"
-            return await self._write(self._too_large(cause))
+            raise _too_large(f"it has {size_bytes} bytes with the earlier values (limit {limits.KV_STAGED_BYTES})")
         if sum(not key_names.is_type_marker(folder + name) for name in new.values) > limits.KV_TXN_CONDITIONS:
-            return await self._write(self._too_large(f"it has more than {limits.KV_TXN_CONDITIONS} keys"))
+            raise _too_large(f"it has more than {limits.KV_TXN_CONDITIONS} keys")
         if not self._is_dry_run:
             async with steps.hold(ctx, folder, self._caller) as held:
                 if running := self._find_running([(folder, True)]):
@@ -272,6 +267,11 @@ class _Submission:
         gone = (folder + name for name, value in new.values.items() if value is None and name in base.values)
         deleted = sum(not key_names.is_type_marker(key) for key in gone)
         return _Found(outcome=staged_changes.STAGED, change=change, expected_s=change.expected_s, deleted=deleted)
+
+
+def _too_large(cause: str) -> errors.TooLargeError:
+    hint = "nothing was written; split the change, or write it with --urgent"
+    return errors.TooLargeError(f"the change cannot be staged, because {cause}", hint=hint)
 
 
 def _check_form(request: staged_changes.NewChange) -> None:

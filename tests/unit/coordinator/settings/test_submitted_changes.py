@@ -251,11 +251,10 @@ async def test_the_last_required_key_goes_only_with_its_whole_folder(world):
     assert (await submit(world, {}, writes=(deletion,), verb=V.KV_PLAN_STAGES)).outcome == "staged"
 
 
-async def test_a_change_that_is_too_large_to_stage_says_so(world, monkeypatch):
+async def test_a_change_that_is_too_large_to_stage_needs_to_be_urgent(world, monkeypatch):
     monkeypatch.setattr(limits, "KV_STAGED_BYTES", 10)
-    await submit(world, {"till/banner": "Hello"}, "too_large", stages=("1",))
-    found = await submit(world, {"till/banner": "Hello"})
-    assert (found.outcome, "cannot be staged" in found.warnings[0]) == ("untried", True)
+    await submit(world, {"till/banner": "Hello"}, "too_large")
+    assert (await submit(world, {"till/banner": "Hello"}, urgent=True)).outcome == "direct"
 
 
 async def test_a_new_leader_delays_only_the_changes_of_folders_that_clients_have_read(stopped, monkeypatch):
