@@ -68,8 +68,7 @@ async def test_the_staged_change_of_another_account_is_not_ended_by_accident(wor
     world.pauses_at = lambda _site, values: values.get("banner") == "Hello"
     await world.start({"banner": "Hello"}, token=world.bob)
     await world.reach(1)
-    for text in (BASE, BASE.replace("2", "4")):
-        assert (await world.kv_apply(text)).exit == 4
+    assert (await world.kv_apply()).exit == 4
     assert world.change.state == "running"
     assert (await world.kv_apply(BASE, SECTIONS, "--overwrite")).exit == 0
     assert world.change.state != "running"

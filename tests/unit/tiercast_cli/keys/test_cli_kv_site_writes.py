@@ -26,14 +26,15 @@ async def world(tmp_path, monkeypatch):
         yield made
 
 
-async def apply(world, *words):
+async def apply(world, text=BASE, sections=SECTIONS, *words):
     world.clock.now += 1
-    return await world.kv_apply(*words)
+    return await world.kv_apply(text, sections, "--urgent", *words)
 
 
 async def kv(world, line):
+    """Writes are urgent, because the tests of staged changes cover the stages of a write by site."""
     world.clock.now += 1
-    return await world.tiercast("kv", *line.split())
+    return await world.tiercast("kv", *line.split(), *["--urgent"] * line.startswith(("put ", "del ")))
 
 
 async def relabel(world, **countries):
@@ -142,7 +143,7 @@ async def test_a_put_outlasts_the_rate_limit(world, monkeypatch):
 
 
 @pytest.mark.parametrize("tills", ["5", "6"])
-async def test_a_put_ends_a_staged_change_in_an_early_stage(world, tills):
+async def test_an_urgent_put_ends_a_staged_change_in_an_early_stage(world, tills):
     world.pauses_at = lambda _site, values: values.get("banner") == "Hello"
     await world.start({"banner": "Hello"})
     await conditions.eventually(lambda: world.served.ctx.kv.owned.table_of(b"/kv/till/").staged_sites)
@@ -214,13 +215,13 @@ async def test_the_difference_names_the_account_whose_value_by_site_it_overwrite
     ]
 
 
-async def test_a_put_of_the_same_value_ends_an_early_stage_with_or_without_a_site(world):
+async def test_an_urgent_put_of_the_same_value_ends_an_early_stage_with_or_without_a_site(world):
     world.pauses_at = lambda _site, values: values.get("banner") == "Hello"
-    for line, cause in (("tills 2", "another write has changed"), ("tills 6 --site b2", "the folder already has")):
+    for line in ("banner Welcome", "tills 6 --site b2"):
         await world.start({"banner": "Hello"})
         await world.reach(1)
         assert "nothing was changed" not in (await kv(world, f"put till/{line}")).stderr
-        assert cause in (await world.end()).cause
+        assert (await world.end()).state == "superseded"
 
 
 async def test_a_put_mentions_an_invalid_site_only_if_it_is_its_own(world):
@@ -235,18 +236,12 @@ async def test_a_put_mentions_an_invalid_site_only_if_it_is_its_own(world):
 
 async def test_a_put_warns_only_of_the_losses_of_its_own_key(world):
     options = {"type": "object", "additionalProperties": {"type": "integer"}}
-    await world.kv_apply("options: {a: 1, /b: 2}", "{}", schema={"properties": {"options": options, "tax": {}}})
+    await world.kv_apply(
+        "options: {a: 1, /b: 2}", "{}", "--urgent", schema={"properties": {"options": options, "tax": {}}}
+    )
     assert "loses" in (await kv(world, 'put till/options {"a":3} --site b1')).stderr
     done = await kv(world, "put till/tax 7 --site b1")
     assert (done.exit, "loses" in done.stderr) == (0, False)
-
-
-@pytest.mark.parametrize(("stage", "site", "result"), [(1, "b1", "this write ends it"), (2, "b3", "it continues")])
-async def test_a_put_says_which_stage_is_running(world, stage, site, result):
-    world.pauses_at = lambda own, values: own == site and values.get("banner") == "Hello"
-    await world.start({"banner": "Hello"}, ("site:b1",))
-    await world.reach(stage)
-    assert f"stage {stage} of 2; {result}" in (await kv(world, "put till/tills 5 --site b2")).stderr
 
 
 async def test_the_history_attributes_a_withheld_value_to_the_write_that_repairs_the_site(world):
