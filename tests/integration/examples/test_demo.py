@@ -71,7 +71,7 @@ def test_the_demo_shows_every_step_prints_the_commands_and_stops_cleanly(tempora
     running = started(temporary, "--keep")
     text = read_until(running, "curl ")
     assert "n2 has caught up with the price 12" in text
-    assert re.search(r"rejected by shop on .*, which keeps revision \d+: .*pool_size must be below 100", text), text
+    assert re.search(r"stage 1 of 1: rejected by shop on .*pool_size must be below 100\n *went back", text), text
     excerpt = (tree.ROOT / "README.md").read_text(encoding="utf-8").split("```")[1].removeprefix("text\n")
     assert "stage 1 of 2: rejected by shop on n2: pool_size must be below 100" in excerpt
     assert excerpt in text, text

@@ -261,7 +261,7 @@ async def test_every_write_reports_a_rejection_without_a_schema_or_an_option(wor
     await world.ack(1, revision=good, rejected=good + 1000, keys=1, reason="too high")
     done = await world.tiercast("kv", *line.split(), *words, stdin=text.encode())
     assert (done.exit, "rejected by shop on w" in done.stderr) == (code, bool(code))
-    assert "--prefix" in line or "apply" in line or "tiercast kv history" not in done.stderr
+    assert ("tiercast kv history" in done.stderr) == bool(code)
 
 
 async def test_a_token_for_one_key_learns_of_a_rejection_and_other_folders_do_not(world):

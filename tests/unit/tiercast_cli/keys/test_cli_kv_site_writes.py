@@ -119,10 +119,10 @@ async def test_a_write_needs_the_rights_for_the_whole_folder(world, scope):
 async def test_a_concurrent_change_of_the_sections_is_kept(world, monkeypatch, other):
     commit, others = guarded.commit, [other]
 
-    async def commit_after_another_write(*arguments):
+    async def commit_after_another_write(*arguments, **more):
         if others:
             assert (await kv(world, others.pop())).exit == 0
-        return await commit(*arguments)
+        return await commit(*arguments, **more)
 
     monkeypatch.setattr(guarded, "commit", commit_after_another_write)
     assert (await kv(world, "put till/tax 7 --site b1")).exit == 0
@@ -132,10 +132,10 @@ async def test_a_concurrent_change_of_the_sections_is_kept(world, monkeypatch, o
 async def test_a_put_outlasts_the_rate_limit(world, monkeypatch):
     commit, failures = guarded.commit, [errors.BusyError("too many requests")] * 8
 
-    async def limited(*arguments):
+    async def limited(*arguments, **more):
         if failures:
             raise failures.pop()
-        return await commit(*arguments)
+        return await commit(*arguments, **more)
 
     monkeypatch.setattr(guarded, "commit", limited)
     assert (await kv(world, "put till/tax 7 --site b1")).exit == 0
