@@ -201,7 +201,7 @@ async def test_a_key_is_added_only_inside_the_folder(folder):
     assert (await folder.get("other"), (await folder.get("notes/other"))["value"]) == (None, "")
 
 
-async def test_the_servers_of_a_large_system_are_asked_again_only_after_a_change(folder):
+async def test_the_servers_of_a_large_system_are_surveyed_again_only_after_a_change(folder):
     async def enlarge(route):
         await route.fulfill(json=await (await route.fetch()).json() | {"servers": 1000})
 

@@ -525,18 +525,18 @@ async def test_a_second_command_waits_for_the_first_and_plans_again(world):
     pause_at(world, "b1", banner="Hello")
     assert (await world.tiercast("kv", "put", "till/banner", "Hello", "--no-wait", *STAGES)).exit == 0
     await world.reach(1)
-    asked = []
+    states = []
     await_end = kv_stages.await_end
 
     def resume(*arguments):
-        asked.append(world.change.state)
+        states.append(world.change.state)
         pause_at(world, "")
         await_end(*arguments)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv_stages, "await_end", resume)
         done = await world.kv_apply(BASE.replace("2", "3"), SECTIONS)
-    assert (done.exit, asked, "waiting until the change of till/ by admin" in done.stderr) == (0, ["running"], True), (
+    assert (done.exit, states, "waiting until the change of till/ by admin" in done.stderr) == (0, ["running"], True), (
         done
     )
     assert "till/banner: Hello -> Welcome" in done.out
