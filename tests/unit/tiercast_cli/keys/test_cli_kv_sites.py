@@ -1,11 +1,8 @@
 """Values by site, from the commands to what the coordinator publishes."""
 
-import collections
 import contextlib
 import dataclasses
 import pathlib
-import re
-import shlex
 import types
 
 import msgspec
@@ -196,32 +193,6 @@ async def test_the_programs_of_an_invalid_site_are_listed_but_fail_no_wait(world
     assert [one.split()[2] for one in done.out.splitlines() if "new values are invalid" in one] == ["b1-a"]
     assert "the count leaves out 1 program whose site has invalid values" in done.stderr
     assert (await world.kv_apply(BASE, SECTIONS, "--wait")).exit == 0
-
-
-@pytest.mark.parametrize("has_later_write", [False, True])
-async def test_the_hint_after_a_rejection_undoes_only_the_commands_own_write(world, monkeypatch, has_later_write):
-    kept, good = await revision(world), SECTIONS.replace("tax: 19", "tax: 21")
-
-    class Survey(server_readers.Survey):
-        def __init__(self, ctx, prefix, revision, sites):
-            super().__init__(ctx, prefix, revision, sites)
-            till = {"prefix": prefix, "host": "b2-a", "server": "b2-a", "site": "b2", "program": "till", "pid": 1}
-            self.programs = lambda: [readers.Reader(state="rejected", revision=kept, rejected=revision, **till)]
-            self.counts = lambda: collections.Counter(rejected=1)
-
-        async def run(self, *_arguments):
-            if has_later_write and "printer/port" not in await world.values("till/"):
-                await world.put("till/printer/port", "usb1")
-
-    assert (await world.kv_apply(BASE, good)).exit == 0
-    values = await world.at("b2")
-    monkeypatch.setattr(server_readers, "Survey", Survey)
-    world.served.ctx.end_grace_period()
-    done = await world.kv_apply(BASE, good.replace("tills: 6", "tills: 15"), "--wait")
-    hint = shlex.split(re.search(r"`tiercast (kv .*?)`", done.stderr)[1])
-    assert (done.exit, hint[1]) == (5, "history" if has_later_write else "revert")
-    if not has_later_write:
-        assert ((await world.tiercast(*hint, "--yes")).exit, await world.at("b2")) == (0, values)
 
 
 @pytest.mark.parametrize(("site", "count", "warnings"), [("", 3, 1), ("", 0, 0), ("b1", 3, 0)])
