@@ -422,9 +422,7 @@ class Document(Struct, frozen=True, dict=True):
     ] = None
     rollout: Annotated[
         Rollout | None,
-        describe(
-            "The default rollout settings. If this section is missing, a change goes to all servers simultaneously."
-        ),
+        describe("The default rollout settings. Without them, a change has no stages, and replicas restart in turn."),
     ] = None
     keys: Annotated[
         Keys | None, describe("The keys that are copied to every server, that servers write, and that have a history.")
