@@ -27,7 +27,7 @@ _BY_PACKAGE = {
     "tiercast_cli.keys.": (
         "kv_lock", "kv_site_listing", "kv_watch", "terminal_signals", "user_command", "watchdog",
     ),
-    "tiercast_cli.keys.settings.": ("kv_readers", "kv_schemas", "kv_site_writes", "site_text"),
+    "tiercast_cli.keys.settings.": ("kv_readers", "kv_schemas", "kv_site_writes", "kv_stages", "site_text"),
     "tiercast_cli.console.output.": ("application_text",),
     "tiercast.api.": (
         "applications", "artifacts", "base", "measurements", "migration", "people", "prepare", "programs", "secrets",

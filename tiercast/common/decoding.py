@@ -39,7 +39,8 @@ def document(data: bytes) -> str:
     """Decode a file, remove its byte-order mark and convert its line endings to line feeds. Raises `NotTextError`
     if the bytes are not valid text.
     """
-    encoding = json.detect_encoding(data)
+    is_plain = data.isascii() and b"\0" not in data  # which spares most commands the import of `json`
+    encoding = "utf-8" if is_plain else json.detect_encoding(data)
     try:
         text = io.TextIOWrapper(io.BytesIO(data), encoding).read()
     except UnicodeDecodeError as error:

@@ -28,7 +28,7 @@ from tiercast_cli.keys import (
     kv_watch,
     kv_writes,
 )
-from tiercast_cli.keys.settings import kv_schemas, site_text
+from tiercast_cli.keys.settings import kv_schemas, kv_site_writes, site_text
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
@@ -217,7 +217,7 @@ def put(  # noqa: PLR0913 one for each option
         raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
     if site is not None:
         data = kv_outbox.read_value(console, value, limits.KV_SECTIONS_BYTES)
-        return _write_at_site(key, site, data, writer, form)
+        return kv_site_writes.write(console, key, site, data, writer, form)
     if socket is not None:
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
         return kv_outbox.write(socket, "put", key, data, writer.local_wait_s(), form)
@@ -233,12 +233,6 @@ def put(  # noqa: PLR0913 one for each option
         answer = kv_requests.post(console, "put", request)
     _read_result(console, answer)
     return writer.finish(key, kv_writes.Result(msgspec.json.decode(answer.body)), form, is_single=True)
-
-
-def _write_at_site(key: str, site: str, data: bytes | None, writer: kv_writes.Writer, form: str) -> int:
-    from tiercast_cli.keys.settings import kv_site_writes  # noqa: PLC0415 an ordinary put does not need schemas
-
-    return kv_site_writes.write(writer.console, key, site, data, writer, form)
 
 
 def _submit(writer: kv_writes.Writer, request: dict[str, Any], *, is_prefix: bool = False) -> kv_writes.Result:
@@ -321,7 +315,7 @@ def delete(  # noqa: PLR0913 one for each option
     if site is not None:
         if prefix or purge or socket is not None:
             raise errors.UsageError("--prefix, --purge and --local cannot be used with --site")
-        return _write_at_site(key, site, None, writer, form)
+        return kv_site_writes.write(console, key, site, None, writer, form)
     if socket is not None:
         if prefix:
             raise errors.UsageError("--prefix cannot be used with --local", hint="delete one reported key at a time")

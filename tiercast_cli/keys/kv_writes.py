@@ -3,7 +3,6 @@
 The coordinator decides whether a change is written at once or goes in stages. Ordinary keys take one request.
 """
 
-import dataclasses
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
@@ -58,8 +57,7 @@ class Result(NamedTuple):
     is_running: bool = False
 
 
-@dataclasses.dataclass
-class Writer:
+class Writer(msgspec.Struct):
     """Writes as the options of one command ask. None stands for an option that was not given."""
 
     console: session.Session
