@@ -40,6 +40,10 @@ CHANGED_DEFAULTS = {
     ".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true",
     ".settings_turns: bool, default false": ".settings_turns: bool or null, default null",
     '.value: str, default ""': ".value: str or null, default null",
+    ".folder: object, required": ".folder: object, left out where unset",
+    ".writes[].revision: int, required": ".writes[].revision: int, left out where unset",
+    ".stages: list, default []": ".stages: list, left out where unset",
+    ".stage_s: float, default 30.0": ".stage_s: float, left out where unset",
 }
 """The lines of released formats whose unsafe default has changed, with their successors."""
 REMOVED_FORMATS = (
