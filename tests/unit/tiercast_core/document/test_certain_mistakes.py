@@ -75,6 +75,7 @@ MISTAKES = {
     "empty variable": ("mode: trial", "mode:  # trial", "# trial"),
     "no as true": ("tls: false", "tls: no", "if tls"),
     "10k as 0": ("limit: 10", "limit: 10k", "limit | int"),
+    "an empty text as 0": ("limit: 10", 'limit: ""', "limit | int"),
     "None as text": ('get("zone", "")', 'get("zone")', '"zone" ~'),
     "migration without ready": (", ready: {done: true}", "", "start_after"),
     "start_after on another server": ("{a: [shop, db, migrate,", "{b: [migrate], a: [shop, db,", "start_after"),
@@ -156,7 +157,6 @@ def test_a_flat_document_rejects_an_empty_key_but_not_a_null_in_json():
     [
         ("ready: {done: true}", "ready: {after: 5s}"),
         ("restart: never, ready: {done: true}", "restart: on-failure"),
-        ("limit: 10", 'limit: ""'),
         ("[signs, v1]", "[tiercast, kv, exec, --restart, till/, --, signs]"),
     ],
 )
