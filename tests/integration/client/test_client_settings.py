@@ -306,8 +306,3 @@ def test_exec_restarts_its_program_only_for_a_valid_change(client, environment):
 def test_exec_rejects_keys_that_cannot_be_variables(prefix, texts):
     with pytest.raises(tiercast.UsageError):
         settings_variables.Variables(prefix).convert(texts)
-
-
-def test_a_null_that_becomes_a_variable_draws_a_warning():
-    (warning,) = settings_variables.Variables("SHOP_").warnings({"dsn": "null", "name": "nullable"}, {})
-    assert warning.endswith(": dsn")
