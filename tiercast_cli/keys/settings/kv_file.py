@@ -6,8 +6,8 @@ a JSON value, and YAML's other spellings of `true`, `false` and `null`.
 
 import itertools
 import re
-import types
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -24,7 +24,7 @@ _WORD: Final = re.compile(r"\w[\w./@+-]*")
 _NAME: Final = re.compile(rf"{_WORD.pattern}|\$optional|(site|label):[\w./@+=-]+")
 _INDENT: Final = "  "
 SELECTOR: Final = re.compile(r"site:[^\s,]+|label:[^\s,=]+=[^,\n]*")
-_NOTHING: Final[Mapping[str, Any]] = types.MappingProxyType({})
+_NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
 class Layers(NamedTuple):
