@@ -16,6 +16,8 @@ def describe(listed: Collection[readers.Reader]) -> str:
     text = f"{done} of {wording.count(len(replicas), 'replica')} done"
     active = (one for one in replicas if one.state == readers.WAITING and not (one.awaits_turn or one.postponed))
     holders = list(map(_name, active))
+    if not done and len(holders) > 1:  # only one goes first, so the others have not asked for their turns yet
+        return text
     return f"{text}, {wording.listing(holders)} {'has' if len(holders) == 1 else 'have'} the turn" if holders else text
 
 

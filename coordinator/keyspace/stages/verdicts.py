@@ -153,10 +153,26 @@ class StageEvaluator:
             text = worst.value.format(_list(own, programs))
             if not is_late or worst is Status.ACCEPTED:
                 turns = turn_progress.describe([one for own in programs.values() for one in own])
-                return Verdict(Kind.WAIT, f"{text} ({turns})" if turns else text)
+                time = self._describe_time(worst, [one for witness in own for one in programs.get(witness.digest, ())])
+                details = "; ".join(filter(None, (turns, time)))
+                return Verdict(Kind.WAIT, f"{text} ({details})" if details else text)
             reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
         return self._conclude(statuses, programs, seen, now, is_late=is_late)
+
+    def _describe_time(self, status: Status, processes: Sequence[readers.Reader]) -> str:
+        """Say how long a wait can last. The text must not count down, because every new text is sent to the clients."""
+        if status is Status.QUEUED:
+            restarts = any(one.restarts or one.role for one in processes)
+            trial_s = max(self._stage_s, self._change.probation_s * restarts)
+            return f"the first replica tries the change for {durations.format_option(trial_s)}" if trial_s else ""
+        if status not in {Status.MISSING, Status.UNREADY, Status.UNANSWERED}:
+            return ""
+        limit_s = self._stage_s + GRACE_S + sum(self._extensions_s.values())
+        start_s = max((one.ready_timeout_s for one in processes), default=0.0)
+        if status is not Status.MISSING and 0 < start_s < limit_s:
+            return f"a start may take {durations.format_option(start_s)}"
+        return f"the stage times out after {durations.format_option(limit_s)}"
 
     def _group(self, seen: observations.Observation) -> _Programs:
         """Sort the processes by their digest in the record. Release 0.11.0 stores that of a role's name."""

@@ -121,6 +121,29 @@ def test_a_postponed_restart_extends_the_deadline_by_at_most_give_up(one, deadli
     assert "till on b1-a" in stage.verdict.text + stage.notes
 
 
+@pytest.mark.parametrize(
+    ("one", "fields", "ending"),
+    [
+        (ROLE, {"ready_s": None, "ready_timeout_s": 300.0}, "the readiness of till on b1-a (a start may take 5m)"),
+        (ROLE, {"ready_s": None, "ready_timeout_s": 900.0}, "(the stage times out after 5m10s)"),
+        (POD, {}, "an answer from shop (the stage times out after 5m10s)"),
+        (POD, {"state": "silent"}, "a report from shop (the stage times out after 5m10s)"),
+        (POD, {"awaits_turn": True}, "(0 of 1 replica done; the first replica tries the change for 10s)"),
+        (POD, {"awaits_turn": True, "restarts": True}, "the first replica tries the change for 1m)"),
+    ],
+)
+def test_a_wait_says_how_long_it_can_last(one, fields, ending):
+    stage = Stage(one, is_last=one is POD)
+    assert stage.at(5, changed(one, **{"state": "waiting"} | fields)) is WAIT
+    assert stage.verdict.text.endswith(ending)
+
+
+def test_no_replica_is_said_to_have_the_first_turn_while_several_have_not_answered():
+    stage, waiting = Stage(POD, is_last=True), changed(POD, state="waiting")
+    stage.at(0, waiting, changed(waiting, pid=2), changed(waiting, pid=3, awaits_turn=True))
+    assert "(0 of 3 replicas done; " in stage.verdict.text
+
+
 def test_each_finished_turn_renews_the_deadline_once_and_a_stuck_queue_goes_back():
     first, second = (changed(POD, host=host, state="waiting", awaits_turn=True, postponed="x") for host in "ab")
     stage, done = Stage(POD, is_last=True), changed(POD, host="a")
