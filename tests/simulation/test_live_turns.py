@@ -114,6 +114,12 @@ def test_a_new_leader_finds_the_first_process():
     assert (len(service.run(25).taken_at), len(service.run().taken_at), service.rejection) == (1, 3, "")
 
 
+def test_a_new_leader_does_not_claim_to_know_that_the_first_process_has_ended():
+    service = Service(lifetime_s=15, restart_s=math.inf).run(20)
+    service.elect()
+    assert service.run().rejection.endswith("has not been restarted, or has not confirmed them")
+
+
 def test_a_lost_connection_is_no_failure():
     service = Service().run(5)
     service.table.disconnect(str(service.first.pid), by_client=True, now=service.now)

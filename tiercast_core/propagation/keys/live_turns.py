@@ -16,6 +16,7 @@ from tiercast_core.propagation.keys import reader_table
 
 SUCCESSOR_S: Final = 30.0  # for a supervisor to restart the first process; a live one reports again sooner
 _GRANTED: Final = readers.TurnDecision(is_granted=True)
+_UNKNOWN_FIRST: Final = "the process that went first before the failover"
 
 
 class Terms(NamedTuple):
@@ -86,8 +87,9 @@ class Queue:
         if len(failed) == 1 and now < last.ended_at + SUCCESSOR_S:
             return _wait(f"the restart of {last.name}, which has ended with these values")
         how = "twice" if len(failed) > 1 else "and has not been restarted"
+        how += ", or has not confirmed them" if last.name == _UNKNOWN_FIRST else ""
         cause = f" ({last.exception})" if last.exception else ""
-        reason = f"not tried, because {last.name} has ended with these values {how}{cause}"
+        reason = f"{last.name} has ended with these values {how}{cause}"
         return readers.TurnDecision(is_rejected=True, reason=reason)
 
     def _find_first(
@@ -106,7 +108,7 @@ class Queue:
                 self._grant(other, entry, now)
                 return True
         if own.ack.has_waited and not is_collecting:
-            self._firsts[key[0], key[1], ""] = _First("the process that went first before the failover", now)
+            self._firsts[key[0], key[1], ""] = _First(_UNKNOWN_FIRST, now)
         return bool(self._firsts)
 
     def _grant(self, key: reader_table.Key, entry: reader_table.Entry, now: float) -> readers.TurnDecision:
