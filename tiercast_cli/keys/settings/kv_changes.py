@@ -503,7 +503,8 @@ def _schema_action(old: str | None, new: str | None) -> str:
 def _format_change(change: KeyChange, plan: Plan) -> Iterator[str]:
     note = " (will no longer expire)" if change.old and change.old.lease and change.new is not None else ""
     if author := plan.authors.get(change.key):
-        note += f" ({'deleted' if change.old is None else 'last changed'} by {text_rendering.escape_invisible(author)})"
+        name = text_rendering.escape_invisible(author.strip("()"))
+        note += f" ({'deleted' if change.old is None else 'last changed'} by {name})"
     if count := sum(one.overridden.get(change.key.decode(errors="replace"), 0) for one in plan.effects):
         note += f" (overridden at {wording.count(count, 'site')})"
     return _format_values(change.key, change.old_value, change.new, note, plan)

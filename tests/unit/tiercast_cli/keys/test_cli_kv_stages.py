@@ -367,6 +367,7 @@ async def test_the_last_stage_takes_back_the_schema_and_the_sections_although_th
     assert await world.schemas("till/") == {"/kv/till/": site_world.SCHEMA}
     assert (await world.changes("till/banner"))[0] == ("Welcome", "(automatic revert)")
     monkeypatch.setattr(limits, "KV_QUOTA_BYTES", 10**8)
+    assert "(last changed by automatic revert)" in (await world.kv_apply(HELLO, SECTIONS, "--dry-run")).out
     await world.put("till/tills", "3")
     await conditions.eventually(lambda: not problems(world))
 
