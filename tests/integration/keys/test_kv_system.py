@@ -198,7 +198,8 @@ def test_the_largest_change_of_a_file_is_applied_and_reverted_at_one_revision(pa
         file.write_text(json.dumps(dict.fromkeys(map(str, range(limits.KV_TXN_CONDITIONS)), value)))
         revisions.append(write(value, "apply", str(file), "many/"))
     write("first", "revert", "many/", "--prefix", "--to", str(revisions[0]))
-    assert json.loads(pair.good("kv", "drop-history", "/kv/", "--yes", "-o", "json"))["entries"] == 1200
+    dropped = json.loads(pair.good("kv", "drop-history", "/kv/", "--yes", "-o", "json"))
+    assert dropped["entries"] == 3 * 400 + 3  # the markers of the types were written once
     assert pair.world.run("kv", "revert", "many/", "--prefix", "--to", str(revisions[1]), "--yes").code == 4
     assert pair.good("kv", "del", "many/", "--prefix", "--yes") == "400\n"
 
