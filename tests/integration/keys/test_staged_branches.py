@@ -71,7 +71,7 @@ def open_chain(world, options, branches, *, has_roles):
     (world.root / "chain.json").write_text(json.dumps(document(world, branches, has_roles=has_roles)))
     (world.root / "till.json").write_text('{"properties": {"printer": {"type": "string"}}}')
     assert not apply(world, "usb1").code
-    assert not (ran := world.run("apply", "chain.json", "--yes", "--wait", "none")).code, ran
+    assert not (ran := world.run("apply", "chain.json", "--yes")).code, ran
     for name in branches:
         assert not world.run("server", "enroll", name, "-o", str(world.root / f"{name}.identity")).code
         world.start(name, world.root / f"{name}.identity")
