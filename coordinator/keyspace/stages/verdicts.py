@@ -164,8 +164,8 @@ class StageEvaluator:
         """Say how long a wait can last. The text must not count down, because every new text is sent to the clients."""
         if status is Status.QUEUED:
             restarts = any(one.restarts or one.role for one in processes)
-            trial_s = max(self._stage_s, self._change.probation_s * restarts)
-            return f"the first replica tries the change for {durations.format_option(trial_s)}" if trial_s else ""
+            canary_s = max(self._stage_s, self._change.probation_s * restarts)
+            return f"the first replica tries the change for {durations.format_option(canary_s)}" if canary_s else ""
         if status not in {Status.MISSING, Status.UNREADY, Status.UNANSWERED}:
             return ""
         limit_s = self._stage_s + GRACE_S + sum(self._extensions_s.values())

@@ -138,7 +138,7 @@ def test_a_wait_says_how_long_it_can_last(one, fields, ending):
     assert stage.verdict.text.endswith(ending)
 
 
-def test_no_replica_is_said_to_have_the_first_turn_while_several_have_not_answered():
+def test_no_replica_is_named_for_the_first_turn_while_several_have_not_answered():
     stage, waiting = Stage(POD, is_last=True), changed(POD, state="waiting")
     stage.at(0, waiting, changed(waiting, pid=2), changed(waiting, pid=3, awaits_turn=True))
     assert "(0 of 3 replicas done; " in stage.verdict.text
