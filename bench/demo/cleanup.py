@@ -71,10 +71,14 @@ def sweep(directory: pathlib.Path) -> int:
 
 def _runs(process: observe.Process) -> bool:
     """Return whether a process is still running. This checks the process state, because a dying process loses its
-    environment before it releases its sockets.
+    environment before it releases its sockets. Its main thread can be a zombie while other threads still hold them.
     """
     stat = procfs.stat(process.pid)
-    return stat is not None and stat.is_running and stat.start_ticks == process.start_ticks
+    if stat is None or stat.start_ticks != process.start_ticks:
+        return False
+    with contextlib.suppress(OSError):
+        return stat.is_running or len(list((procfs.PROC / str(process.pid) / "task").iterdir())) > 1
+    return False
 
 
 def _mentions(pid: int, directory: bytes) -> bool:

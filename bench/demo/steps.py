@@ -131,8 +131,9 @@ def cut(position: story.Story) -> None:
     with position.show.step("simulate a power cut at the site north: kill every process of its servers"):
         killed = position.world.cut_power(NORTH)
         for role, program in position.programs.items():
-            if story.is_north(program) and observe.answers(observe.endpoint(program)):
-                raise UnseenError(f"{role} still responds, although all processes of its site were killed")
+            if story.is_north(program):  # the kernel can close a socket a moment after its process has ended
+                endpoint = observe.endpoint(program)
+                position.until(lambda at=endpoint: not observe.answers(at), f"the killed {role} stops responding")  # type: ignore[misc]  # a bound default
         for server in addresses.of_site(story.NORTH):
             del position.fixed[server.address, limits.PORT_SHELL]
         position.show.seen(f"killed {killed} processes; nothing at north responds")
