@@ -65,6 +65,7 @@ def history(check: fixture.Check) -> None:
             fields.remove("outcome")  # the offline servers have returned
         check.same({key: revision[key] for key in fields}, revisions.get(number), f"revision {number}")
     check_0_1.documents(check)
+    (running.root / "audit.jsonl").unlink(missing_ok=True)  # a caller may repeat this comparison
     running.do("audit", "--export", "audit.jsonl")
     audit = [json.loads(line) for line in (running.root / "audit.jsonl").read_text("utf-8").splitlines()]
     check.same(manifest["audit"], audit[: len(manifest["audit"])], "audit")

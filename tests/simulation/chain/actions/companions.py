@@ -91,7 +91,7 @@ def scale_pool(world, site, count):
             document.place(wanted, f"{POOL}-{site}", next(iter(wanted["structure"][site])), role)
 
     if world.document["structure"].get(site):
-        world.apply(scale)
+        world.apply(scale, "" if count else "--allow-removals 2")
 
 
 @registry.action(weight=0, site=registry.site, count=(0,))
