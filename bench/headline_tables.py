@@ -272,6 +272,16 @@ def _kv_restart(run: saved.Saved) -> Table:
     return table
 
 
+def _kv_large(run: saved.Saved) -> Table:
+    table: list[Sequence[Cell]] = [("Work", "Tiercast", "etcd", "Ratio")]
+    for work in dict.fromkeys(case.partition(", ")[2] for case in _list_cases(run, "elapsed_s")):
+        ours, theirs = (
+            _find(run, f"{name}, {work}", "elapsed_s", _with_unit("s", 2)) for name in ("tiercast*", "etcd")
+        )
+        table.append((work[:1].upper() + work[1:], ours, theirs, _ratio(ours, theirs)))
+    return table
+
+
 def _kv_memory(run: saved.Saved) -> Table:
     table: list[Sequence[Cell]] = [("Values", "Memory", "Tiercast", "etcd", "Ratio")]
     loads = dict.fromkeys(case.partition(", ")[2] for case in _list_cases(run, "memory_filled_mib"))
@@ -373,6 +383,7 @@ TABLES: Mapping[str, Source] = {
     ),
     "kv": Source("kv", _kv, ("etcd",)),
     "kv-restart": Source("kv-restart", _kv_restart, ("etcd",)),
+    "kv-large": Source("kv-large", _kv_large, ("etcd",)),
     "kv-memory": Source("kv-memory", _kv_memory, ("etcd",)),
     "kv-memory-cluster": Source("kv-memory", _kv_cluster_memory),
     "kv-import": Source("kv-import", _list_figure(("Import", "Time"), "import_s", _S)),
