@@ -97,11 +97,23 @@ class Five:
         assert ran.code == 0, ran
 
 
-STEPS = (
-    ("three-mics.yaml", 3, "c3$ tiercast store join members.file     # likewise"),
-    ("five-mics.yaml", 5, "tiercast apply five-mics.yaml"),
-    ("one-mic.yaml", 1, "store members --set c1=10.1.0.11\n"),
-)
+def read_steps() -> tuple[tuple[str, int, tuple[store_page.Line, ...]], ...]:
+    """Return the document, the number of MICs and the commands of each step. For five members, the page has only what
+    differs from the step to three.
+    """
+    stop, members, join, _, run, apply = three = store_page.block("c3$ tiercast store join members.file     # likewise")
+    rejoin = store_page.block("# exits immediately, because the server already has a mic role")
+    wider = (f"{word},c4=10.1.0.14,c5=10.1.0.15" if word.startswith("c1=") else word for word in members.words)
+    five = (
+        stop,
+        store_page.Line(members.server, tuple(wider)),
+        *(store_page.Line(server, line.words) for server in ("c2", "c3") for line in rejoin),
+        *(store_page.Line(server, join.words) for server in ("c4", "c5")),
+        run,
+        store_page.Line(apply.server, ("apply", "five-mics.yaml")),
+    )
+    one = store_page.block("store members --set c1=10.1.0.11\n")
+    return ("three-mics.yaml", 3, three), ("five-mics.yaml", 5, five), ("one-mic.yaml", 1, one)
 
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
@@ -112,11 +124,9 @@ def play(seed: int, base: pathlib.Path) -> rounds.Round:
         five = Five(running)
         try:
             five.begin()
-            for file, mics, holding in STEPS:
+            for file, mics, lines in read_steps():
                 five.document(file, mics)
-                five.operator.types(
-                    store_page.block(holding), lambda: "active" in five.mics().values() and five.answers()
-                )
+                five.operator.types(lines, lambda: "active" in five.mics().values() and five.answers())
                 five.settled(mics)
                 counts[f"handed over to {mics}"] = 1
         except (AssertionError, errors.TiercastError, OSError) as wrong:
