@@ -376,16 +376,19 @@ class StageEvaluator:
     def _summarise(self, passed: list[record.Witness], statuses: _Statuses, seen: observations.Observation) -> str:
         if not passed and Status.RESTLESS in statuses.values():
             return "no program has shown a long run with the change"
-        if not passed:
+        if not self._own_sites & _sites(passed):
             current = (one for one in seen.programs if one.state == readers.CURRENT and not self._ignores_change(one))
-            count = sum(one.site not in seen.invalid_sites for one in current)
+            left_out = {*seen.invalid_sites, *_sites(passed)}
+            count = sum(one.site not in left_out for one in current)
             text = f"{count} {'process uses' if count == 1 else 'processes use'} the current settings"
-            return text if count else "no program has confirmed the change"
+            nobody = "only the programs of the earlier stages have" if passed else "no program has"
+            return text if count else f"{nobody} confirmed the change"
         sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
         place = f" at {wording.count(len(sites), 'site')}" if sites else ""
         return (
             f"{wording.count(len(passed), 'program')}{place} {'has' if is_single else 'have'} accepted, and "
             f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
+            f"{' (including the earlier stages)' * bool(_sites(passed) - self._own_sites)}"
         )
 
     def _name_gaps(

@@ -129,6 +129,7 @@ def add_to_plan(
             shown = kv_changes.format_key(name.encode())
             plan.retyped.append(f"~ type of {shown}: {key_types.NAMES[was]} -> {key_types.NAMES[now]}")
             touched.append(name)
+    plan.retyped = list(dict.fromkeys(plan.retyped))  # a section can have the same change as the base
     # A folder without markers has had no order, so its first one is worth a line only if nothing else changes.
     placed = filter(new.has_place, texts) if before or plan.is_empty else ()
     document = _nest_names(name for name in placed if name.encode() in stored.items)

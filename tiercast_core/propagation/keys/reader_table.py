@@ -162,10 +162,12 @@ class Found(NamedTuple):
     def describe(self, now: float) -> readers.Reader:
         ack, host, carrier = self.entry.ack, self.entry.host, self.entry.connection
         failures = host.failures if host else ()
+        # The first report after the grant of a turn can still say why the replica has waited for it.
+        is_granted = ack.turn is not None and ack.turn.phase == "holding" and ack.turn.ready_s is not None
         return readers.Reader(
             prefix=ack.prefix, host=ack.host, program=ack.program, pid=ack.pid, state=self.state, revision=ack.revision,
             rejected=ack.rejected, reason=ack.reason, age_s=round(now - self.entry.reported_at, 1), role=ack.role,
-            callback_error=ack.callback_error, postponed=ack.postponed, expires_s=self.expires_s,
+            callback_error=ack.callback_error, postponed="" if is_granted else ack.postponed, expires_s=self.expires_s,
             has_old_secrets=self.has_old_secrets, account=self.key[0], restarts=ack.restarts,
             running_s=max(0.0, now - self.entry.first_reported_at), is_unobserved=carrier is None or carrier.has_ended,
             failed_ago_s=_ages((one.at for one in failures), now), failure_causes=tuple(one.cause for one in failures),

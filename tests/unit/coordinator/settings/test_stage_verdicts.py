@@ -379,6 +379,15 @@ def test_a_program_that_has_started_with_the_fix_is_mentioned():
     assert (stage.at(10, POD), stage.verdict.text) == (PASS, "1 process uses the current settings")
 
 
+def test_a_last_stage_without_programs_of_its_own_does_not_count_those_of_the_first_again():
+    stage = Stage(TILL, is_last=True, sites=("b1", "b2"))
+    assert (stage.at(0, TILL), stage.verdict.text) == (
+        PASS,
+        "only the programs of the earlier stages have confirmed the change",
+    )
+    assert (stage.at(10, TILL, POD), stage.verdict.text) == (PASS, "1 process uses the current settings")
+
+
 def test_a_new_pod_of_a_confirming_program_has_a_veto_unlike_a_broken_pod_or_another_account():
     broken = changed(POD, host="pod-2", state="rejected")
     stage = Stage(POD, broken, is_last=True)

@@ -71,7 +71,7 @@ async def test_a_good_change_passes_its_stages_and_reaches_the_folder_last(world
         "left for the last stage (without a reporting program): central",
         "stage 1 of 3: 1 program at 1 site has accepted, and was healthy for 0s",
         "stage 2 of 3: 2 programs at 2 sites have accepted, and were healthy for 0s",
-        "stage 3 of 3: 4 programs at 4 sites have accepted, and were healthy for 0s",
+        "stage 3 of 3: 4 programs at 4 sites have accepted, and were healthy for 0s (including the earlier stages)",
         "no program has confirmed at central",
     ])  # fmt: skip
     assert await world.everywhere("banner") == ["Hello", None, "Hello", "Hello", "Hello"]

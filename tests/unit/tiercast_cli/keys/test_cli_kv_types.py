@@ -121,6 +121,15 @@ async def test_a_staged_change_takes_its_types_back(tmp_path, monkeypatch):
         assert to_json(await read(world, "till/")) == '{"id":1}'
 
 
+async def test_the_same_change_of_type_in_the_base_and_in_a_section_is_shown_once(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with (world := staged_world.World(monkeypatch)).leader():
+        await world.label(staged_world.COUNTRIES)
+        assert (await world.kv_apply("id: 1\n", "site:b1: {id: 2}\n", schema={})).exit == 0
+        done = await world.kv_apply("id: '1'\n", "site:b1: {id: '2'}\n", "--dry-run", schema={})
+        assert done.out.count("~ type of till/id: number -> string") == 1, done
+
+
 async def test_two_files_for_one_folder_do_not_reorder_each_other(world):
     for text in ("z: 1\na: 1\n", "y: 1\nb: 1\n"):
         await apply(world, text)

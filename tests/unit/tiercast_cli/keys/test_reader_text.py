@@ -6,6 +6,7 @@ import pytest
 
 from tests.support import fake_mic_kv, terminal
 from tiercast.api import base, kv, readers
+from tiercast_cli.keys.settings import reader_text
 
 V = base.Verb
 REASON = "the discount must be below the price"
@@ -49,7 +50,7 @@ def test_equal_reasons_share_a_line_and_offline_servers_are_unknown(cli):
             f"rejected by till on b000-a, b001-a, b002-a and 37 more, which keep revision 38: {REASON}",
             "rejected by till on b040-a, which keeps revision 38: no printer",
             "unknown: the programs on b200-a (offline)",
-            "stored on 1 of 1 server",
+            "stored on 1 of 1 server (an offline server counts if it already has these values)",
         ],
     )
     cli.system.answers[V.KV_READERS] = state
@@ -126,6 +127,13 @@ def test_a_put_of_a_published_key_names_an_offline_server_and_keeps_its_output(c
     done = cli.run("kv", "put", "flags/a", "1")
     assert (done.exit, done.out) == (0, "revision 50\n")
     assert done.stderr == "stored on 3 of 4 servers\noffline, will catch up after reconnecting: n2\n"
+
+
+def test_an_offline_server_that_lacks_the_change_needs_no_explanation():
+    delivery = kv.Delivery(revision=50, confirmed=1, offline=("n2",))
+    assert list(reader_text.describe_delivery(listing(offline_servers=("n2",)), delivery, 1.0)) == [
+        "stored on 1 of 2 servers"
+    ]
 
 
 def test_a_put_waits_only_on_request_if_the_coordinator_cannot_say_whether_programs_read_the_key(cli):

@@ -134,3 +134,16 @@ def test_a_failure_after_a_restart_for_a_change_is_a_rejection(processes):
     processes.report("a", restarts=True)
     processes.report("a", restarts=True, closed=True, rejected=7)
     assert [one.state for one in processes.listed()] == ["rejected"]
+
+
+@pytest.mark.parametrize(
+    ("turn", "is_postponed"),
+    [
+        (readers.Turn(phase="holding", ready_s=9.0), False),
+        (readers.Turn(phase="holding"), True),
+        (readers.Turn(ready_s=9.0), True),
+    ],
+)
+def test_a_replica_that_has_just_been_granted_its_turn_postpones_nothing(processes, turn, is_postponed):
+    processes.report("one", revision=6, turn=turn, postponed="its turn comes after the restart of b")
+    assert [bool(one.postponed) for one in processes.listed()] == [is_postponed]
