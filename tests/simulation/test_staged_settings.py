@@ -101,8 +101,10 @@ async def test_the_invariants_hold_at_every_revision(backend, is_search, tmp_pat
             await world.label(staged_world.COUNTRIES)
             assert (await world.kv_apply("tax: 19\n", None)).exit == 0
             first = await world.store.scan(b"/kv")
+            world.pauses_at = lambda _site, values: "banner" in values
             await world.start({"banner": "Hello"})
             await world.reach(1)
+        world.pauses_at = lambda _site, _values: False
         for term in range(TERMS):
             async with world.leader():
                 for number in range(STEPS):

@@ -78,10 +78,13 @@ class World(site_world.World):
         return stored and stored.describe()
 
     async def reach(self, stage):
-        """Wait until the sites of a stage have the change."""
-        await conditions.eventually(
-            lambda: self.change and (self.change.stage, self.change.is_delivered) == (stage, True)
-        )
+        """Wait until a stage waits for a till, which `pauses_at` must hold. Otherwise the stage could pass unseen."""
+
+        def is_held():
+            change = self.change
+            return change and change.stage == stage and change.is_delivered and "an answer" in change.waits_for
+
+        await conditions.eventually(is_held, lambda: f"a till pauses in stage {stage} of {self.change}")
 
     async def end(self):
         await conditions.eventually(lambda: self.change and self.change.state != staged_changes.RUNNING)

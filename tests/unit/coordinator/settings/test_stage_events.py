@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.settings.staged import controller
-from tests.support import conditions, staged_world
+from tests.support import staged_world
 from tiercast.api import readers, staged_changes
 from tiercast_core.propagation.keys import reader_table
 
@@ -24,7 +24,7 @@ async def world(tmp_path, monkeypatch):
 async def test_an_announced_failure_takes_the_change_back_and_the_next_change_begins_at_once(world):
     world.pauses_at = lambda _site, values: values["tax"] != "19"
     await world.start({"tax": staged_world.WRONG})
-    await conditions.eventually(lambda: world.change.is_delivered and "an answer" in world.change.waits_for)
+    await world.reach(1)
     world.pauses_at = lambda _site, _values: False
 
     controller.notice_failure(world.served.ctx, "b1")
