@@ -1,118 +1,68 @@
 """Translates one operation of an etcd transaction into store commands, and translates the commands' results into
 etcd's response.
 
-This module does not check permissions. The caller must check them before it creates a `TranslatedOperation`.
+This module does not check permissions. The caller must check them first.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 import grpc
 import msgspec
-from aetcd.rpc import rpc_pb2
 
-from coordinator.api.etcd import ranges, refusals, snapshot, spans
+from coordinator.api.etcd import forms, ranges, refusals, snapshot, spans
 from coordinator.store import commands, port
 
 
-class StepResult(msgspec.Struct, frozen=True):
-    """The store's results for one operation. `revision` is the store's revision after the operation."""
-
-    responses: Sequence[port.Response]
-    revision: int
-
-
-class TranslatedOperation(msgspec.Struct, frozen=True):
-    operations: tuple[commands.Operation, ...]
-    reply: Callable[[StepResult], Any]
-    """Builds etcd's response to the operation (`ResponseOp`) from the store's results."""
-
-
-async def from_operation(item: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
-    """Translate one operation of an etcd transaction into a `TranslatedOperation`, which holds the store commands and
-    builds the response.
-
-    `view` is a snapshot for operations that must read keys first, and may be None for other operations. Raises
-    `EtcdError` if the operation is invalid.
+async def resolve(item: forms.Operation, view: snapshot.Snapshot) -> forms.Operation:
+    """Return an operation with the value or lease that it keeps, or with the keys of the older revision that it reads.
+    Raises `EtcdError` if those do not exist.
     """
-    match item.WhichOneof("request"):
-        case "request_put":
-            return await _translate_put(item.request_put, view)
-        case "request_delete_range":
-            return _translate_delete(item.request_delete_range)
-        case _:
-            return await _translate_range(item.request_range, view)
+    if isinstance(item, forms.Range) and item.request.revision > 0:
+        return msgspec.structs.replace(item, older=await view.read(item.span, item.request.revision))
+    if not isinstance(item, forms.Put) or not (item.ignore_value or item.ignore_lease):
+        return item
+    put = item.command
+    if not (stored := await view.read_tracked(spans.Span(put.key))):
+        raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_NOT_FOUND)
+    value = stored[0].value if item.ignore_value else put.value
+    return forms.Put(commands.Put(put.key, value, stored[0].lease if item.ignore_lease else put.lease), item.prev_kv)
 
 
-async def _translate_put(request: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
-    wanted = spans.from_request_range(request.key, b"")
-    value, lease = request.value, request.lease
-    if request.ignore_value or request.ignore_lease:
-        assert view is not None, "what is to stay is read first"
-        result = await view.read_tracked(wanted)
-        if not result:
-            raise refusals.etcd_error(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_NOT_FOUND)
-        value = result[0].value if request.ignore_value else value
-        lease = result[0].lease if request.ignore_lease else lease
-    command = commands.put(wanted.start, value, lease=lease)
-
-    def reply(answered: StepResult) -> Any:
-        before = items(answered.responses[0]) if request.prev_kv else ()
-        response = rpc_pb2.PutResponse(
-            header=operation_header(answered), prev_kv=ranges.to_key_value(before[0]) if before else None
-        )
-        return rpc_pb2.ResponseOp(response_put=response)
-
-    return TranslatedOperation((commands.read(wanted.start), command) if request.prev_kv else (command,), reply)
+def to_commands(item: forms.Operation) -> tuple[commands.Operation, ...]:
+    """Return the store commands for an operation that has been resolved, or that the store can execute directly."""
+    if isinstance(item, forms.Put):
+        return (commands.read(item.command.key), item.command) if item.prev_kv else (item.command,)
+    if spans.is_empty(item.span):
+        return ()
+    read = commands.Range(item.span.start, item.span.end)
+    if isinstance(item, forms.Range):
+        return (read,) if item.older is None else ()
+    delete = commands.Delete(read.key, read.end)
+    return (read, delete) if item.prev_kv else (delete,)
 
 
-def _translate_delete(request: Any) -> TranslatedOperation:
-    wanted = spans.from_request_range(request.key, request.range_end)
-    reads = (commands.Range(wanted.start, wanted.end),) if request.prev_kv else ()
-
-    def reply(answered: StepResult) -> Any:
-        deletion = answered.responses[-1] if answered.responses else port.Deleted(0)
-        assert isinstance(deletion, port.Deleted)
-        before = items(answered.responses[0]) if reads and answered.responses else ()
-        response = rpc_pb2.DeleteRangeResponse(
-            header=operation_header(answered),
-            deleted=deletion.count,
-            prev_kvs=map(ranges.to_key_value, before),
-        )
-        return rpc_pb2.ResponseOp(response_delete_range=response)
-
-    if spans.is_empty(wanted):
-        return TranslatedOperation((), reply)
-    return TranslatedOperation((*reads, commands.Delete(wanted.start, wanted.end)), reply)
-
-
-async def _translate_range(request: Any, view: snapshot.Snapshot | None) -> TranslatedOperation:
-    wanted = spans.from_request_range(request.key, request.range_end)
-    if request.revision > 0:
-        assert view is not None, "what was is read first"
-        older = await view.read(wanted, request.revision)
-        return TranslatedOperation((), lambda answered: _range_response(older, request, answered))
-    if spans.is_empty(wanted):
-        return TranslatedOperation((), lambda answered: _range_response((), request, answered))
-    return TranslatedOperation(
-        (commands.Range(wanted.start, wanted.end),),
-        lambda answered: _range_response(items(answered.responses[0]), request, answered),
-    )
-
-
-def _range_response(items: Sequence[port.KeyValue], request: Any, answered: StepResult) -> Any:
-    response = ranges.build_response(items, request)
-    response.header.CopyFrom(operation_header(answered))
-    return rpc_pb2.ResponseOp(response_range=response)
-
-
-def operation_header(answered: StepResult) -> Any:
-    """Build the header for the response to one operation within a transaction. As in etcd, this header contains
-    only the revision.
+def fill_response(answer: Any, item: forms.Operation, responses: Iterator[port.Response]) -> tuple[Any, bool]:
+    """Fill in an empty `ResponseOp`, and take one of the store's responses for each command of the operation. Return
+    the header of the operation's response, and whether the operation has changed a key.
     """
-    return rpc_pb2.ResponseHeader(revision=answered.revision)
+    if isinstance(item, forms.Put):
+        for before in _items(next(responses)) if item.prev_kv else ():
+            ranges.fill_key_value(answer.response_put.prev_kv, before)
+        next(responses)
+        return answer.response_put.header, True
+    own = [next(responses) for _ in to_commands(item)]
+    if isinstance(item, forms.Range):
+        answer.response_range.CopyFrom(ranges.build_response(_items(own[0]) if own else item.older or (), item.request))
+        return answer.response_range.header, False
+    deletion, response = own.pop() if own else port.Deleted(0), answer.response_delete_range
+    assert isinstance(deletion, port.Deleted)
+    response.deleted = deletion.count
+    for before in _items(own[0]) if own else ():
+        ranges.fill_key_value(response.prev_kvs.add(), before)
+    return response.header, deletion.count > 0
 
 
-def items(response: port.Response) -> tuple[port.KeyValue, ...]:
+def _items(response: port.Response) -> tuple[port.KeyValue, ...]:
     assert isinstance(response, port.Ranged)
     return response.items

@@ -9,8 +9,8 @@ the keys that the conditions read have not changed since the snapshot.
 All permissions and limits are checked before anything is written.
 """
 
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, cast
 
 import msgspec
 from aetcd.rpc import rpc_pb2
@@ -32,14 +32,13 @@ class SelectedBranch(msgspec.Struct, frozen=True):
     """
 
     succeeded: bool
-    parts: tuple["steps.TranslatedOperation | SelectedBranch", ...]
+    parts: Sequence["forms.Operation | SelectedBranch"]
 
-    def steps(self) -> Iterator[steps.TranslatedOperation]:
+    def operations(self) -> tuple[commands.Operation, ...]:
+        found: list[commands.Operation] = []
         for part in self.parts:
-            if isinstance(part, SelectedBranch):
-                yield from part.steps()
-            else:
-                yield part
+            found += part.operations() if isinstance(part, SelectedBranch) else steps.to_commands(part)
+        return tuple(found)
 
 
 async def txn(call: service.Call) -> Any:
@@ -66,49 +65,41 @@ async def execute(call: service.Call, request: Any) -> Any:
     """Validate, authorize and execute an etcd transaction, and return its response. Only the revision is set in the
     response's header, so the caller must fill in the other header fields. Raises the same errors as `txn`.
     """
-    forms.validate_transaction(request)
+    parsed = forms.parse(request)
     access = kv_operations.Access(call.ctx, call.caller)
-    forms.check_permissions(access.rights, request)
+    forms.check_permissions(access.rights, parsed)
     if not forms.has_writes(request):
-        return await _execute_read_only(access, request)
-    one_branch = not request.compare and not request.failure
-    if forms.can_store_execute(request) and (one_branch or await _all_leases_exist(access, request)):
-        return await _execute_in_store(access, request)
-    return await _execute_on_snapshot(access, request)
+        return await _execute_read_only(access, parsed)
+    one_branch = not parsed.compare and not parsed.failure
+    if forms.can_store_execute(parsed) and (one_branch or await _all_leases_exist(access, parsed)):
+        return await _execute_in_store(access, parsed)
+    return await _execute_on_snapshot(access, parsed)
 
 
 # --- executed by the store --------------------------------------------------------------------------------------------
 
 
-async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
-    branches = [
-        SelectedBranch(succeeded, tuple([await steps.from_operation(item, None) for item in operations]))
-        for succeeded, operations in ((True, request.success), (False, request.failure))
-    ]
-    success, failure = (_operations(branch) for branch in branches)
-    store_txn = transactions.Branches(
-        tuple(map(_to_store_compare, request.compare)), success, failure, author=access.author
+async def _execute_in_store(access: kv_operations.Access, request: forms.Transaction) -> Any:
+    success, failure = (
+        SelectedBranch(succeeded, cast("list[forms.Operation]", parts))  # nothing is nested
+        for succeeded, parts in ((True, request.success), (False, request.failure))
     )
+    compare = tuple(condition.compare for condition in request.compare)
+    store_txn = transactions.Branches(compare, success.operations(), failure.operations(), author=access.author)
     await _check_limits(access, store_txn)
     result = await access.space.commit(store_txn)
-    return _build_response(branches[0 if result.succeeded else 1], result)
-
-
-def _to_store_compare(item: Any) -> commands.Compare:
-    target, field = forms.TARGETS[item.target]
-    key = spans.from_request_range(item.key, b"").start
-    return commands.Compare(key, target, forms.RELATIONS[item.result], getattr(item, field))
+    return _build_response(success if result.succeeded else failure, result)
 
 
 # --- evaluated here ---------------------------------------------------------------------------------------------------
 
 
-async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
+async def _execute_read_only(access: kv_operations.Access, request: forms.Transaction) -> Any:
     """Execute a read-only transaction against a snapshot, so that nothing has to be committed to the store."""
     view = await snapshot.Snapshot.take(access)
     branch = await _choose_branch(view, request)
     size, responses = 0, []
-    for operation in _operations(branch):
+    for operation in branch.operations():
         assert isinstance(operation, commands.Range), "the transaction only reads"
         items = await view.read(spans.Span(operation.key, operation.end))
         size += sum(len(item.key) + len(item.value) for item in items)
@@ -118,12 +109,12 @@ async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
     return _build_response(branch, port.TxnResult(branch.succeeded, view.revision, tuple(responses)))
 
 
-async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> Any:
+async def _execute_on_snapshot(access: kv_operations.Access, request: forms.Transaction) -> Any:
     async with access.space.exclusive() as commit:
         for _ in range(TRIES):
             view = await snapshot.Snapshot.take(access)
             branch = await _choose_branch(view, request)
-            operations = _operations(branch)
+            operations = branch.operations()
             if not any(isinstance(operation, commands.Put | commands.Delete) for operation in operations):
                 return await _execute_read_only(access, request)
             store_txn = transactions.Branches(view.conditions, operations, author=access.author)
@@ -137,43 +128,31 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> An
     )
 
 
-async def _choose_branch(view: snapshot.Snapshot, request: Any) -> SelectedBranch:
+async def _choose_branch(view: snapshot.Snapshot, request: forms.Transaction) -> SelectedBranch:
     """Evaluate a transaction's conditions, and return the branch that they select. All conditions, including those
     of nested transactions, see the keys as they were before the transaction's first operation.
     """
     holds = True
-    for entry in request.compare:
-        target, field = forms.TARGETS[entry.target]
-        wanted, relation = spans.from_request_range(entry.key, entry.range_end), forms.RELATIONS[entry.result]
-        compare = commands.Compare(wanted.start, target, relation, getattr(entry, field))
-        result = await view.read_tracked(wanted)
-        holds = holds and all(mvcc.evaluate_compare(item, compare) for item in (result or (None,)))
-    parts: list[steps.TranslatedOperation | SelectedBranch] = []
-    for entry in request.success if holds else request.failure:
-        is_nested = entry.WhichOneof("request") == "request_txn"
-        parts.append(
-            await (_choose_branch(view, entry.request_txn) if is_nested else steps.from_operation(entry, view))
-        )
-    return SelectedBranch(holds, tuple(parts))
+    for condition in request.compare:
+        result = await view.read_tracked(condition.span)
+        holds = holds and all(mvcc.evaluate_compare(item, condition.compare) for item in (result or (None,)))
+    parts = [
+        await _choose_branch(view, entry) if isinstance(entry, forms.Transaction) else await steps.resolve(entry, view)
+        for entry in (request.success if holds else request.failure)
+    ]
+    return SelectedBranch(holds, parts)
 
 
 # --- bounds and answers -----------------------------------------------------------------------------------------------
 
 
-def _operations(branch: SelectedBranch) -> tuple[commands.Operation, ...]:
-    return tuple(operation for step in branch.steps() for operation in step.operations)
-
-
-async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
+async def _all_leases_exist(access: kv_operations.Access, request: forms.Transaction) -> bool:
     """Return whether all leases in a transaction's success and failure branches exist.
 
     A missing lease is an error only in the branch that runs. If a lease is missing, the caller must therefore find
     out which branch runs before it commits the transaction.
     """
-    operations = (*request.success, *request.failure)
-    lease_ids = {
-        operation.request_put.lease for operation in operations if operation.WhichOneof("request") == "request_put"
-    }
+    lease_ids = {item.command.lease for item in request.success + request.failure if isinstance(item, forms.Put)}
     return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in lease_ids - {0}])
 
 
@@ -200,9 +179,9 @@ def _build_response(branch: SelectedBranch, result: port.TxnResult) -> Any:
     if result.repeated:
         raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
     changed = any(_is_mutation(response) for response in result.responses)
-    builder = _ResponseBuilder(iter(result.responses), result.revision - changed)
+    answer = rpc_pb2.TxnResponse()
     try:
-        answer = builder.build(branch)
+        _fill_response(answer, branch, iter(result.responses), result.revision - changed, result.revision)
         ranges.check_response_size(answer.ByteSize())
     except refusals.EtcdError as problem:
         if not changed:
@@ -215,27 +194,22 @@ def _build_response(branch: SelectedBranch, result: port.TxnResult) -> Any:
     return answer
 
 
-class _ResponseBuilder:
-    """Builds etcd's response to a transaction by matching the store's responses, in order, to the transaction's
-    operations.
+def _fill_response(
+    answer: Any, taken: SelectedBranch, responses: Iterator[port.Response], current: int, final: int
+) -> int:
+    """Fill in an empty `TxnResponse` by matching the store's responses, in order, to a branch's operations. As in etcd,
+    each operation's header has only the revision, which rises from `current` to `final` with the first change. Return
+    the revision after the branch.
     """
-
-    def __init__(self, responses: Iterator[port.Response], revision: int) -> None:
-        self._responses = responses
-        self._revision = revision
-        self._changed = False
-
-    def build(self, taken: SelectedBranch) -> Any:
-        parts = [self._part(part) for part in taken.parts]
-        header = rpc_pb2.ResponseHeader()
-        return rpc_pb2.TxnResponse(header=header, succeeded=taken.succeeded, responses=parts)
-
-    def _part(self, part: steps.TranslatedOperation | SelectedBranch) -> Any:
+    answer.header.SetInParent()
+    answer.succeeded, add = taken.succeeded, answer.responses.add
+    for part in taken.parts:
         if isinstance(part, SelectedBranch):
-            return rpc_pb2.ResponseOp(response_txn=self.build(part))
-        responses = [next(self._responses) for _ in part.operations]
-        self._changed = self._changed or any(map(_is_mutation, responses))
-        return part.reply(steps.StepResult(responses, self._revision + self._changed))
+            current = _fill_response(add().response_txn, part, responses, current, final)
+        else:
+            header, has_changed = steps.fill_response(add(), part, responses)
+            header.revision = current = final if has_changed else current
+    return current
 
 
 def _is_mutation(response: port.Response) -> bool:
