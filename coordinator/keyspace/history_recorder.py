@@ -115,11 +115,11 @@ class Recorder:
         """
         puts: list[commands.Put] = []
         ranges: list[port.KeyRange] = []
-        entries = size_bytes = 0
+        entries, size_bytes, recorded = 0, 0, self._recorded
         for one in operations:
             if isinstance(one, commands.Delete) and (author.is_purge or self.overlaps(one.key, one.end)):
                 ranges.append((one.key, one.end))
-            elif isinstance(one, commands.Put) and one.key.startswith(self._recorded):
+            elif isinstance(one, commands.Put) and one.key.startswith(recorded):
                 if one.lease and self._is_exempt(one, operations, author):
                     continue
                 own, growth = self.record_put(one, author.account, wall)

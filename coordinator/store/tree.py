@@ -141,8 +141,7 @@ class Tree(Generic[V]):
         """Yield the pairs with start <= key < end, in order. Without `end`, continue to the last key."""
         for leaf, first in _leaves(self._root, start):
             last = len(leaf.keys) if end is None else bisect_left(leaf.keys, end)
-            for position in range(first, last):
-                yield leaf.keys[position], leaf.values[position]
+            yield from zip(leaf.keys[first:last], leaf.values[first:last], strict=True)
             if last < len(leaf.keys):
                 return
 

@@ -190,10 +190,13 @@ def difference(old: Node, new: Node) -> Iterator[tuple[bytes, Entry | None]]:
     with None if the key was deleted.
     """
     for _, before, after in differing_leaves(old, new):
-        for key, _ in after.hashes.items() - before.hashes.items():
-            yield key, after.entries[key]
-        for key in before.entries.keys() - after.entries.keys():
-            yield key, None
+        known = before.hashes
+        for key, digest in after.hashes.items():  # a difference of two sets of pairs takes longer
+            if known.get(key) != digest:
+                yield key, after.entries[key]
+        for key in known:
+            if key not in after.hashes:
+                yield key, None
 
 
 def build(entries: Iterable[Entry]) -> Node:
