@@ -197,7 +197,7 @@ async def read(access: ReadAccess, request: kv_types.Range) -> kv_types.Ranged:
     query = store_watch.ScanQuery(prefix, limit, after)
     page = await (access.scan if exact else access.scan_past_markers)(query, request.revision)
     access.charge(len(page.items))
-    items = [item for item in page.items if not exact or item.key == exact]
+    items = [item for item in page.items if item.key == exact] if exact else page.items
     fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
     # A caller with a small limit, such as the web UI, may never ask for the next page.
@@ -226,7 +226,8 @@ def _split_markers(items: Sequence[port.KeyValue]) -> tuple[Sequence[port.KeyVal
 
 
 def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
-    return tuple(key_access.to_api_item(item, encoding=request.encoding, keys_only=request.keys_only) for item in items)
+    convert, encoding, keys_only = key_access.to_api_item, request.encoding, request.keys_only
+    return tuple([convert(item, encoding=encoding, keys_only=keys_only) for item in items])
 
 
 def _count_fitting(

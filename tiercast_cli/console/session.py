@@ -10,11 +10,12 @@ The client connects to the system that `tiercast.connection.selection` finds: th
 import contextlib
 import functools
 import io
+import itertools
 import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import BinaryIO, TextIO
 
 import click
@@ -31,6 +32,7 @@ SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
 _CONTROL = r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"  # slow to compile, and rarely needed
 _COLOUR_CODE = re.compile(r"\x1b\[[0-9;:]*[mK]")  # grep and gcc add K to each colour
+_LINES_PER_WRITE = 250  # a long table then reuses a little memory, instead of being copied as a whole
 parsed = contexts.parsed
 Paint = Callable[[str], str]
 _COLOURS = {
@@ -207,13 +209,15 @@ class Session:
         code = _COLOURS.get(word.strip())
         return f"\x1b[{code}m{word}\x1b[0m" if code and self.colour else word
 
-    def say_coloured(self, lines: list[str]) -> None:
+    def say_coloured(self, lines: Iterable[str]) -> None:
         """Print lines to stdout, and keep the colour codes that `coloured` has added. Control characters are not
         removed, so the caller must already have cleaned any untrusted text.
         """
         self._clear_progress_line()
-        text = self._wrap(self._out, "".join(f"{line.rstrip()}\n" for line in lines))
-        self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
+        rest = map(str.rstrip, lines)
+        while part := list(itertools.islice(rest, _LINES_PER_WRITE)):
+            text = self._wrap(self._out, "\n".join([*part, ""]))
+            self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
         self._out.flush()
 
     def ask(self, question: str) -> None:

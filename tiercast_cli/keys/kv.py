@@ -46,7 +46,7 @@ _OTHER_COMMANDS = {
     "render": f"{__package__}.kv_render:render",
     "apply": f"{__package__}.settings.kv_apply:apply",
     "exec": f"{__package__}.settings.kv_exec:exec_",
-    "export": f"{__package__}.kv_copy:export",
+    "export": f"{__package__}.kv_lines_export:export",
     "import": f"{__package__}.kv_copy:import_",
     "history": f"{__package__}.kv_history:history",
     "revert": f"{__package__}.kv_history:revert",

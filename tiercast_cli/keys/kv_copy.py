@@ -1,4 +1,4 @@
-"""Defines `tiercast kv export` and `kv import`, which copy keys as JSON lines.
+"""Defines `tiercast kv import`, which writes the keys from the JSON lines of `kv export`.
 
 Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
 owned folder has a line of its own, with its schema and its sections. An import validates the whole file before it
@@ -10,7 +10,6 @@ import base64
 import binascii
 import collections
 import contextlib
-import itertools
 import os
 import pathlib
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -26,10 +25,9 @@ from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
 from tiercast_cli.keys import kv_dumps, kv_published, kv_requests, kv_writes
-from tiercast_cli.keys.settings import kv_checks, kv_folder_copy, kv_schemas
+from tiercast_cli.keys.settings import kv_checks, kv_folder_copy
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
-ATTEMPTS: Final = 10  # of an export, while schemas or sections change
 NAMED: Final = 10  # keys that are listed before an overwrite
 NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
 AWAITED: Final = 100  # folders that an import waits for one by one
@@ -55,68 +53,6 @@ class ImportEntry(msgspec.Struct, frozen=True):
     key: bytes
     value: bytes
     found: int = 0
-
-
-@click.command("export")
-@click.argument("prefix", default="")
-@click.option("--site", metavar="NAME", help="Print the values that this site has in an owned folder, as YAML.")
-@click.option("--sites", is_flag=True, help="Print the sections of an owned folder, as a file for `kv apply --sites`.")
-@click.option("--base", is_flag=True, help=key_lines.BASE_HELP)
-@options.system
-@printing.output_option("lines", "yaml", "json")
-def export(
-    prefix: str, form: str = "lines", site: str | None = None, *, sites: bool = False, base: bool = False
-) -> int:
-    """Print keys and their values as JSON lines for `kv import`, or with -o as a file for `kv apply`.
-
-    If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
-    revision. Keys that have a TTL or a lease are skipped, because they expire. The lines include the schema and the
-    sections of each owned folder within PREFIX.
-    """
-    console = session.current()
-    if base and (sites or site is not None):
-        raise errors.UsageError("--base cannot be used with --site or --sites")
-    if form != "lines" or sites or site is not None:
-        from tiercast_cli.keys.settings import kv_export  # noqa: PLC0415 only these forms need the YAML reader
-
-        return kv_export.print_file(console, prefix, "yaml" if form == "lines" else form, site, sections=sites)
-    folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
-    for folder in folders:
-        console.raw(key_lines.format_folder(folder))
-    count, leased, markers = 0, 0, set[bytes]()
-    for page in pages:
-        lasting = [item for item in page.items if not item.lease]
-        count, leased = count + len(lasting), leased + len(page.items) - len(lasting)
-        console.raw(key_lines.format_items(lasting))
-        markers.update(map(key_requests.key_bytes, page.types or ()))
-    for marker in sorted(markers):
-        console.raw(key_lines.format_line(marker, b""))
-    skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
-    console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
-    if count and prefix.startswith("/") and not prefix.encode().startswith(AREA):
-        console.message("these are system keys, which cannot be imported")
-    return exits.Exit.OK
-
-
-def _read_pages(console: session.Session, prefix: str) -> Iterator[api_kv.Ranged]:
-    return (page for page, _body in key_requests.pages(console.client(), {"key": prefix, "prefix": True}))
-
-
-def _read_with_folders(console: session.Session, prefix: str) -> tuple[list[key_lines.Folder], Iterator[api_kv.Ranged]]:
-    """Return the owned folders as they were at the revision of the keys. Raises `RefusedError` if values by site would
-    be lost, and `ConflictError` if the folders keep changing.
-    """
-    before = kv_folder_copy.read(console, prefix)
-    for _ in range(ATTEMPTS):
-        first = next(pages := _read_pages(console, prefix))
-        if first.overriding_sites:
-            owner = kv_schemas.read(console, prefix).find_owner(absolute := key_names.absolute(prefix))
-            if owner is not None and owner.prefix != absolute:
-                raise key_lines.partial_folder_error(owner.prefix)
-        if (after := kv_folder_copy.read(console, prefix)) == before:
-            return after, itertools.chain([first], pages)
-        before = after
-    raise errors.ConflictError("other clients keep changing a schema or sections", hint="run the export again")
 
 
 @click.command("import")

@@ -1,5 +1,6 @@
 """Prints the result of `tiercast kv get` page by page, so that the command's memory does not grow with the values."""
 
+import itertools
 from collections.abc import Iterable
 from typing import Any
 
@@ -32,12 +33,13 @@ def print_values(console: session.Session, pages: Pages, *, alone: bool) -> None
 
 def print_table(console: session.Session, pages: Pages, schemas: "kv_schemas.Schemas") -> None:
     rows = [_row(item, schemas) for page, _body in pages for item in page.items]
-    console.say_coloured(printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows))
+    lines = printing.table_rows(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows)
+    console.say_coloured(itertools.chain.from_iterable(lines))
 
 
 def format_value(pair: kv.Pair, schemas: "kv_schemas.Schemas") -> str:
     """Format a value for a table."""
-    if schemas.hides(key_requests.key_bytes(pair)):
+    if schemas.has_secrets and schemas.hides(key_requests.key_bytes(pair)):
         return kv_schemas.HIDDEN
     value = pair.data.decode("utf-8", "backslashreplace") if pair.encoding else pair.value
     return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(pair.data)} bytes)"

@@ -1,6 +1,5 @@
 """Defines the output of `tiercast kv export` and `tiercast backup export`."""
 
-import base64
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -12,6 +11,7 @@ from tiercast.common import key_names, wording
 from tiercast.connection import key_requests
 
 BASE_HELP: Final = "Leave out the schemas and the sections of owned folders."
+_ENCODER: Final = msgspec.json.Encoder()
 
 
 class Folder(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -45,29 +45,28 @@ def partial_folder_error(folder: str) -> errors.RefusedError:
     )
 
 
-class _TextLine(msgspec.Struct, gc=False):
+class _Line(msgspec.Struct, gc=False, omit_defaults=True):
     key: str
     value: str
+    encoding: str = ""
 
 
 def format_items(items: Iterable[kv.Item]) -> str:
     """Return the lines for the items of a response."""
-    return "".join(
-        format_line(key_requests.key_bytes(item), item.data)
-        if item.encoding
-        else msgspec.json.encode(_TextLine(item.key, item.value)).decode() + "\n"
+    lines = [
+        _to_line(key_requests.key_bytes(item), item.data) if item.encoding else _Line(item.key, item.value)
         for item in items
-    )
+    ]
+    return _ENCODER.encode_lines(lines).decode()
 
 
 def format_line(key: bytes, value: bytes) -> str:
     """Return the line for a key. It has a value even if that is empty, because an import rejects a missing value."""
+    return _ENCODER.encode_lines([_to_line(key, value)]).decode()
+
+
+def _to_line(key: bytes, value: bytes) -> _Line:
     try:
-        fields = {"key": key.decode(), "value": value.decode()}
+        return _Line(key.decode(), value.decode())
     except UnicodeDecodeError:
-        fields = {
-            "key": base64.b64encode(key).decode(),
-            "value": base64.b64encode(value).decode(),
-            "encoding": "base64",
-        }
-    return msgspec.json.encode(fields).decode() + "\n"
+        return _Line(key_requests.to_base64(key), key_requests.to_base64(value), "base64")

@@ -8,7 +8,7 @@ the table. If stdout is a terminal, the table is fitted to the width of the wind
 import itertools
 import sys
 import textwrap
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import click
@@ -63,26 +63,26 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     return [line for lines in table_rows(head, rows) for line in lines]
 
 
-def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int = 0) -> list[list[str]]:
-    """Format a table, and return one list of lines for the header and for each row. The table is fitted to the
+def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int = 0) -> Iterator[list[str]]:
+    """Format a table, and yield one list of lines for the header and for each row. The table is fitted to the
     terminal's width minus `indent` columns.
 
     If the table is too wide, its last column is wrapped. If too little space remains for wrapping, the columns that
     do not fit are printed below their row as `name: value`.
     """
     columns = [_clean(column) for column in zip(head, *rows, strict=True)]
-    cells, widths = list(zip(*columns, strict=True)), [max(map(len, column)) for column in columns]
+    widths = [max(map(len, column)) for column in columns]
     context = click.get_current_context(silent=True)
     console = context.find_object(session.Session) if context else None
     limit = console.width - indent if console and console.width else sys.maxsize
     starts = [0, *itertools.accumulate(width + len(GAP) for width in widths)]
     if starts[-1] - len(GAP) <= limit:
         template = "".join(f"%-{width}s{GAP}" for width in widths[:-1]) + "%s"
-        return [[(template % row).rstrip()] for row in cells]
-    space = limit - starts[-2]
+        yield from ([(template % row).rstrip()] for row in zip(*columns, strict=True))
+        return
+    cells, space = list(zip(*columns, strict=True)), limit - starts[-2]
     wraps = space >= WRAPPED_COLUMNS and all(len(word) <= space for row in cells for word in row[-1].split())
     column_count = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
-    result = []
     for row in cells:
         last = _wrap(row[column_count - 1], limit - starts[column_count - 1])
         lines = [GAP.join([*map(str.ljust, row[: column_count - 1], widths), last[0]])]
@@ -94,14 +94,13 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
         ]
         if below and row is not cells[0]:
             lines += [f"{GAP}{line}" for line in _wrap("; ".join(below), limit - len(GAP))]
-        result.append(lines)
-    return result
+        yield lines
 
 
 def _clean(column: Sequence[str]) -> list[str]:
     """Prepare a header and its cells for printing."""
     name, *cells = column
-    if not "".join(cells).isprintable():
+    if not all(map(str.isprintable, cells)):
         cells = [session.clean(cell).replace("\n", " ") for cell in cells]
     return [name, *[cell or EMPTY for cell in cells]]
 

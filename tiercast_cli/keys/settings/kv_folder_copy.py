@@ -1,4 +1,4 @@
-"""Reads the schemas and sections of owned folders for `tiercast kv export`, and writes them for `kv import`."""
+"""Compares and writes the schemas and sections of owned folders for `tiercast kv import`."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -7,25 +7,14 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import key_names
 from tiercast_cli.console import session
 from tiercast_cli.console.output import key_lines
 from tiercast_cli.keys import kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_changes, kv_checks, kv_schemas, kv_sites, site_text
 
 
-def read(console: session.Session, prefix: str) -> list[key_lines.Folder]:
-    """Return the owned folders that lie within a prefix."""
-    found = []
-    for one in kv_schemas.read(console, prefix).stored:
-        if one.owned and one.prefix.startswith(key_names.absolute(prefix)):
-            sections = msgspec.json.encode(kv_sites.read(console, one.prefix).sections if one.has_sections else ())
-            found.append(key_lines.to_folder(one.prefix, one.text.encode(), sections))
-    return found
-
-
 def _read_one(console: session.Session, folder: str) -> key_lines.Folder | None:
-    return next((one for one in read(console, folder) if one.folder == folder), None)
+    return next((one for one in kv_sites.read_owned_folders(console, folder) if one.folder == folder), None)
 
 
 class Change(NamedTuple):

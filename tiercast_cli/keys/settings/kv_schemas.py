@@ -55,8 +55,12 @@ class Schemas:
 
     def hides(self, key: bytes) -> bool:
         """Return whether a key is or contains a `writeOnly` field, before or after the change."""
-        masks = self._masks
-        return bool(masks) and any(key.startswith(prefix) and holds_secret(key) for prefix, holds_secret in masks)
+        return any(key.startswith(prefix) and holds_secret(key) for prefix, holds_secret in self._masks)
+
+    @functools.cached_property
+    def has_secrets(self) -> bool:
+        """Whether `hides` can be true for any key."""
+        return bool(self._masks)
 
     @functools.cached_property
     def _masks(self) -> list[tuple[bytes, Callable[[bytes], bool]]]:

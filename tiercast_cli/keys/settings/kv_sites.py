@@ -1,11 +1,14 @@
-"""Reads the values that one site has, for `tiercast kv get --site` and `tiercast kv export --site`."""
+"""Reads the values by site of owned folders, for `tiercast kv get --site`, `kv export` and `kv import`."""
+
+import msgspec
 
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import wording
+from tiercast.common import key_names, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import session
-from tiercast_cli.keys.settings import site_text
+from tiercast_cli.console.output import key_lines
+from tiercast_cli.keys.settings import kv_schemas, site_text
 
 
 def reject_empty(site: str | None) -> None:
@@ -24,6 +27,16 @@ def read(console: session.Session, key: str, site: str | None = None) -> site_va
         if site and not group.has_values:
             raise errors.RefusedError(text, hint="correct the site's labels, or the sections with `tiercast kv apply`")
         console.message(f"warning: {text}")
+    return found
+
+
+def read_owned_folders(console: session.Session, prefix: str) -> list[key_lines.Folder]:
+    """Return the owned folders that lie within a prefix."""
+    found = []
+    for one in kv_schemas.read(console, prefix).stored:
+        if one.owned and one.prefix.startswith(key_names.absolute(prefix)):
+            sections = msgspec.json.encode(read(console, one.prefix).sections if one.has_sections else ())
+            found.append(key_lines.to_folder(one.prefix, one.text.encode(), sections))
     return found
 
 
