@@ -28,6 +28,7 @@ from tiercast_core.support import long_work
 GATHER_S: Final = 0.1  # between small batches of writes, so that frequent changes share a transaction
 AGAIN_S: Final = 1.0
 CLEANUP_S: Final = 3600.0
+UNUSED_FOLDERS: Final = limits.KV_TXN_CONDITIONS // 2  # that one cleanup removes; each can have two records
 
 _RECORD_TYPES: Final = {keys.KV_SCHEMAS: "schema", keys.KV_SECTIONS: "sections"}
 _LOG = logs.Log("mic")
@@ -330,9 +331,26 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
     await space.usage.wait_until_counted()
     upkeep, now = ctx.component(_Upkeep), ctx.clock.monotonic()
     if now >= upkeep.next_cleanup:
-        upkeep.next_cleanup = now + CLEANUP_S
+        is_new_term, upkeep.next_cleanup = not upkeep.next_cleanup, now + CLEANUP_S
         space.history.remove_outdated(ctx.clock.wall())
+        if not is_new_term:  # the end of a history pauses writes, which must not prolong a failover
+            await remove_unused_folders(space, ctx.clock.wall())
     return upkeep.next_cleanup - now
+
+
+async def remove_unused_folders(space: transactions.Keyspace, wall: float) -> None:
+    """Remove the records of folders that have neither keys nor histories, since they slow down every write."""
+    await _catch_up(space)
+    known = itertools.chain(space.usage.names(), space.history.index.slots)
+    unused = space.owned.find_unused(known, wall - limits.KV_HISTORY_DELETED_S)[:UNUSED_FOLDERS]
+    compare = []
+    for folder in unused:
+        if folder in space.owned.applied:
+            compare.append(commands.compare_value(keys.folder_record(keys.KV_FOLDERS, folder), b"{}"))
+        if staged := space.owned.staged.get(folder):
+            compare.append(commands.compare_mod(keys.folder_record(keys.KV_STAGED, folder), staged.revision))
+    if compare:
+        await space.commit(transactions.Branches(tuple(compare), tuple(commands.delete(one.key) for one in compare)))
 
 
 async def store_continuously(ctx: context.RequestContext) -> None:

@@ -148,6 +148,22 @@ class OwnedFolders:
             return None
         return staged_changes.SavedStages(prefix=folder.decode(), **msgspec.structs.asdict(self.applied[folder]))
 
+    def find_unused(self, names: Iterable[bytes], ended_before: float) -> list[bytes]:
+        """Return the applied or staged folders that have none of these keys, no schema, no saved stages, and no change
+        that is open or has ended after a time.
+        """
+        busy = [
+            (folder, True)
+            for folder, one in self.staged.items()
+            if one.is_running or one.change.has_problem or one.change.ended > ended_before
+        ]
+        saved = (folder for folder, one in self.applied.items() if one != Defaults())
+        if not (folders := {*self.applied, *self.staged}.difference(saved, self.schemas, self.site_folders)):
+            return []
+        used = {name[: name.rfind(b"/") + 1] for name in names}
+        folders -= {one[: index + 1] for one in used for index, byte in enumerate(one) if byte == ord("/")}
+        return sorted(one for one in folders if not touches(busy, one))
+
     def has_changed(self, prefix: bytes, revision: int) -> bool:
         """Return whether the schema or the sections for any key with this prefix may have changed after a revision."""
         revisions = (max(one.revision, self.sections_of(one.prefix).revision) for one in self.overlapping(prefix))
