@@ -45,24 +45,22 @@ def note_folder(ctx: context.RequestContext, folder: str) -> None:
         ctx.notifier.notify()
 
 
-async def _read_remembered(ctx: context.RequestContext) -> frozenset[str]:
-    """Release 0.12.0 stores no list. After it, the folders that have a history stand for those that programs read."""
-    assert ctx.kv is not None, "the leader always has a keyspace"
+async def _read_remembered(ctx: context.RequestContext) -> frozenset[str] | None:
+    """Return None after release 0.12.0, which stores no list."""
     reports = ctx.component(Reports)
-    if reports.remembered is None:
-        await ctx.kv.load_schemas()
-        item, known = await ctx.store.get(keys.KV_FOLLOWED), frozenset(map(bytes.decode, ctx.kv.owned.recorded))
-        if reports.remembered is None:
-            reports.remembered = known if item is None else msgspec.json.decode(item.value, type=frozenset[str])
+    if reports.remembered is None and (item := await ctx.store.get(keys.KV_FOLLOWED)) and reports.remembered is None:
+        reports.remembered = msgspec.json.decode(item.value, type=frozenset[str])
     return reports.remembered
 
 
 async def remember_folders(ctx: context.RequestContext) -> float | None:
     """Store on which folders clients report, so that a new leader delays only the changes of those folders."""
-    reports, now = ctx.component(Reports), ctx.clock.monotonic()
-    if ctx.kv is None or not (reports.table.by_folder or reports.remembered):
+    if ctx.kv is None:
         return None
-    stored = wanted = await _read_remembered(ctx)
+    reports, now, stored = ctx.component(Reports), ctx.clock.monotonic(), await _read_remembered(ctx)
+    if stored is None and (left_s := collecting_s(ctx)):  # the first list must be complete
+        return left_s
+    wanted = stored or frozenset[str]()
     if now >= (reports.forgets_at or ctx.began_at + FORGET_S):
         reports.forgets_at, wanted = now + FORGET_S, frozenset()
     if key_names.ROOT not in wanted:
@@ -77,10 +75,14 @@ async def remember_folders(ctx: context.RequestContext) -> float | None:
 
 
 async def may_lack_reports(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool:
-    """Return whether a client that reads one of these keys may not have reported to this leader yet."""
+    """Return whether a client that reads one of these keys may not have reported to this leader yet. Without a list,
+    that is so for every key in a folder.
+    """
     if not collecting_s(ctx):
         return False
-    return any(owned_folders.touches(written, one.encode()) for one in await _read_remembered(ctx))
+    if (folders := await _read_remembered(ctx)) is None:
+        return any(is_prefix or b"/" in key.removeprefix(keys.KV) for key, is_prefix in written)
+    return any(owned_folders.touches(written, one.encode()) for one in folders)
 
 
 def has_reports(ctx: context.RequestContext, written: Sequence[tuple[bytes, bool]]) -> bool:

@@ -4,9 +4,10 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.keys import followers
+from coordinator.keys import followers, history
 from coordinator.settings.staged import planning
 from coordinator.state import keys
+from coordinator.store import commands
 from tests.support import conditions, owned_world, staged_world
 from tiercast.api import base, holds, kv, readers, staged_changes
 from tiercast.common import limits
@@ -266,3 +267,37 @@ async def test_a_new_leader_delays_only_the_changes_of_folders_that_clients_have
         assert (outcomes, await stopped.values("shop/")) == (["collecting", "unread"], {})
         monkeypatch.setattr(followers, "COLLECTING_S", 0.0)
         assert (await submit(stopped, {"shop/port": "1"})).outcome == "unread"
+
+
+async def test_after_a_release_without_that_list_every_folder_waits_for_the_reports_once(stopped, monkeypatch):
+    await stopped.store.commit(commands.Txn(success=(commands.delete(keys.KV_FOLLOWED),)))
+    async with stopped.leader():
+        await stopped.call(V.KV_ACK, readers.Ack(prefix="web/", id="1", number=1, program="web", host="h", pid=1))
+        await followers.remember_folders(stopped.served.ctx)
+        assert [(await submit(stopped, {key: "1"})).outcome for key in ("shop/port", "top")] == ["collecting", "unread"]
+        with monkeypatch.context() as patch:
+            patch.setattr(followers, "COLLECTING_S", 0.0)
+            await followers.remember_folders(stopped.served.ctx)
+    async with stopped.leader():
+        assert [(await submit(stopped, {key: "1"})).outcome for key in ("web/a", "shop/a")] == ["collecting", "unread"]
+
+
+async def test_the_records_of_a_folder_end_when_nothing_else_is_left_of_it(world, monkeypatch):
+    async def clean_up():
+        await space.usage.catch_up(space.history.written)
+        space.history.remove_outdated(world.clock.wall())
+        await history.remove_unused_folders(space, world.clock.wall())
+        stored = (await world.store.scan(keys.KV_FOLDERS)).items + (await world.store.scan(keys.KV_STAGED)).items
+        return sorted(keys.folder_of_record(one.key).removeprefix(keys.KV).decode() for one in stored)
+
+    space = world.served.ctx.kv
+    for folder in ("gone/", "kept/"):
+        await submit(world, {f"{folder}db/port": "1"}, folder=await world.guard(folder), keeps_history=True)
+    await submit(world, {}, folder=await world.guard("saved/"), save_stages=True, stages=("none",))
+    await submit(world, {"gone/db/port": None})
+    await submit(world, {}, writes=(staged_changes.Write(key="till/printer/", value=None, prefix=True),))
+    await conditions.eventually(lambda: not space.owned.staged[b"/kv/till/printer/"].is_running)
+    assert await clean_up() == ["gone/", "kept/", "saved/", "till/printer/", "till/printer/"]
+    monkeypatch.setattr(limits, "KV_HISTORY_DELETED_S", -1.0)
+    assert await clean_up() == ["kept/", "saved/"]
+    await conditions.eventually(lambda: space.history.prefixes == (b"/kv/kept/", b"/kv/saved/"))
