@@ -221,8 +221,8 @@ def describe_delivery(state: readers.Readers, delivery: kv.Delivery | None, wait
         return
     total = delivery.confirmed + len(delivery.waiting) + len(delivery.offline)
     counted = set(state.offline_servers).difference(delivery.offline, delivery.waiting)
-    remark = " (an offline server counts if it already has these values)" if counted else ""
-    yield f"stored on {delivery.confirmed} of {wording.count(total, 'server')}{remark}"
+    note = " (an offline server counts if it already has these values)" if counted else ""
+    yield f"stored on {delivery.confirmed} of {wording.count(total, 'server')}{note}"
     if offline := sorted(set(delivery.offline) - set(state.offline_servers)):
         yield f"offline, will catch up after reconnecting: {wording.listing(offline, NAMED)}"
     if waiting := sorted(set(delivery.waiting) - set(state.waiting_servers)):
