@@ -57,6 +57,17 @@ def _answer_live_process(ctx: context.RequestContext, account: str, ack: readers
     return msgspec.structs.replace(acked, turn=decision)
 
 
+def find_crashed(ctx: context.RequestContext, folder: str) -> set[bytes]:
+    """Return the digests of the programs whose first process has crashed with the running change of a folder."""
+    table, queues, now = ctx.component(followers.Reports).table, ctx.component(_Queues), ctx.clock.monotonic()
+    return {
+        observations.digest("", account, program)
+        for one in _list_written(ctx, folder)
+        for (account, _, program), queue in queues.by_change.get(one.change.revision, {}).items()
+        if queue.has_crashed(table, now)
+    }
+
+
 def _find_terms(own: record.Record, account: str, program: str) -> live_turns.Terms:
     digest = observations.digest("", account, program)
     has_veto = any(one.digest == digest for one in own.witnesses) and digest not in own.crashing

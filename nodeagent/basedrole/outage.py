@@ -6,11 +6,11 @@ serves again.
 """
 
 from nodeagent.basedrole import role_state
+from tiercast.common import backoff
 from tiercast_core import role
 from tiercast_core.propagation.protocol import messages
 
 NOTICE_S = 5.0  # most starts are faster, and reporting each of them would enlarge every ack
-SLACK_S = 30.0  # a start is slow if it takes this much longer than twice the role's longest start
 
 
 class OutageTracker:
@@ -50,5 +50,5 @@ class OutageTracker:
             return messages.UNPLANNED, None
         if self._longest_start_s is None:
             return messages.NORMAL_START, None
-        slow_at = self._since + 2 * self._longest_start_s + SLACK_S
+        slow_at = self._since + backoff.slow_start_s(self._longest_start_s)
         return (messages.NORMAL_START, slow_at) if now < slow_at else (messages.SLOW_START, None)

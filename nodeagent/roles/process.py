@@ -101,9 +101,7 @@ class ProcessRole:
         await sandbox.remove_private_tmp(context)
         await own_address.wait_before_port_check(self._program)
         await startup.install(self._program)
-        await server_order.wait_for_dependencies(
-            self._program, durations.seconds(params.start_timeout), may_repeat=True
-        )
+        await server_order.wait_for_dependencies(self._program, durations.seconds(params.start_limit), may_repeat=True)
         self._record = run_record.RunRecorder(context.log_path, context.clock)
         self._watch = watching.Watch(self._current, self._restart, self._probe_runner())
         self._watch.on_change = self._on_health
@@ -478,7 +476,7 @@ class ProcessRole:
             if current.params.pre_start is not None:
                 report = role.Report(role.Health.PROGRESSING, "starting", "pre_start is running")
                 self._watch.handle(readiness.Idle(report))
-                timeout_s = durations.seconds(current.params.start_timeout)
+                timeout_s = durations.seconds(current.params.start_limit)
                 await startup.run_hook(current, current.params.pre_start, "pre_start", timeout_s)
             step = "the start"
             await own_address.wait_before_command(current, anyio.current_time() - began_s)

@@ -23,6 +23,7 @@ WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
 _SET_BY_ROLE = ("LANG", "LOGNAME", "NOTIFY_SOCKET", "USER")
 _HOOKS = ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE)
+DEFAULT_START_TIMEOUT = "5m"
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle
 
@@ -245,9 +246,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ] = None
     start_timeout: Annotated[
-        Duration,
-        _description("How long the program may take to become ready after a start or a reload. The limit is 24h."),
-    ] = "5m"
+        Duration | msgspec.UnsetType,
+        _description(
+            "How long the program may take to become ready after a start or a reload. The limit is 24h. The default is "
+            "5m, or after a change of `settings`, 30s more than twice the program's longest start."
+        ),
+    ] = msgspec.UNSET
     restart: Annotated[
         Literal["always", "on-failure", "never"],
         _description("Whether the program is restarted after it exits without being asked to."),
@@ -401,6 +405,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         """The probe that runs once the program is ready."""
         return self.health or self.ready
 
+    @property
+    def start_limit(self) -> str:
+        return self.start_timeout or DEFAULT_START_TIMEOUT
+
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
         if not self.command[0]:
@@ -445,7 +453,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                 raise ValueError(f"{name} contains {{active}}, which is allowed only in {', '.join(WITH_ACTIVE)}")
         if self.health is not None and not self.health.is_repeatable:
             raise ValueError("the health probe must be a tcp, exec or http probe, because it runs repeatedly")
-        if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
+        if durations.seconds(self.start_limit) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
         if self.ready.done and (self.health is not None or self.standby is not None):
             raise ValueError(
@@ -569,7 +577,7 @@ def is_stateful(params: role.Params) -> bool:
 def ready_timeout_s(params: role.Params) -> float:
     """Return how long the program may take to become ready. The limit never ends before the time of `ready.after`."""
     assert isinstance(params, ProcessParams)
-    timeout_s, after_s = durations.seconds(params.start_timeout), durations.seconds(params.ready.after or "0s")
+    timeout_s, after_s = durations.seconds(params.start_limit), durations.seconds(params.ready.after or "0s")
     return timeout_s if after_s < timeout_s else after_s + timeout_s
 
 

@@ -16,6 +16,7 @@ CONSTRUCTED = {
 ON_PURPOSE = {
     "document IcParams.etcd_scopes: the default is True (was False)",
     *(f"document {kind}Params.settings_turns: the default is None (was False)" for kind in ("Job", "Process")),
+    *(f"document {kind}Params.start_timeout: the default is None (was '5m')" for kind in ("Job", "Process")),
     "tiercast kv drop-history: requires 1 arguments (was 0)",
     "tiercast compat: the command is removed",
     "tiercast store rejoin: takes 0 arguments (was 1)",

@@ -56,6 +56,7 @@ class Service:
             self.taken_at.setdefault(one.replica, self.now)
             self.end(one) if not self.lifetime_s else self.report(one)
         elif decision:
+            one.revision = OLD
             one.has_waited, self.rejection = True, decision.reason if decision.is_rejected else self.rejection
 
     def run(self, duration_s=300):
@@ -105,7 +106,24 @@ def test_a_fatal_value_reaches_one_replica_even_through_a_failover(lifetime_s, r
 def test_a_good_change_survives_one_crash_of_the_first_process(is_observed):
     service = Service(is_observed=is_observed).run(10)
     service.end(service.first)
-    assert (len(service.run(25).taken_at), len(service.run().taken_at), service.rejection) == (1, 3, "")
+    assert (len(service.run(35).taken_at), len(service.run().taken_at), service.rejection) == (1, 3, "")
+
+
+def test_the_successor_of_a_failed_process_starts_with_the_previous_values():
+    service = Service(lifetime_s=1).run(4)
+    successor = service.processes[-1]
+    assert (successor.pid, service.run(9).processes[-1].revision, service.rejection) == (4, OLD, "")
+    assert ("twice" in service.run(3).rejection, successor.revision) == (True, NEW)
+
+
+@pytest.mark.parametrize(("last_report", "has_crashed"), [(None, True), ("KeyError", True), ("", False)])
+def test_the_crash_of_the_only_process_is_known_although_nobody_asks_for_a_turn(last_report, has_crashed):
+    service = Service(1, restart_s=math.inf).run(5)
+    assert not service.queue.has_crashed(service.table, service.now)
+    if last_report is not None:
+        service.report(service.first, closed=True, callback_error=last_report)
+    service.end(service.first)
+    assert service.queue.has_crashed(service.table, service.now) == has_crashed
 
 
 def test_a_new_leader_finds_the_first_process():

@@ -23,3 +23,8 @@ def delays_s(first_s: float, limit_s: float) -> Iterator[float]:
 def proof_s(failed_after_s: float, margin_s: float) -> float:
     """Return how long the next attempt of a program must run to show that it does not fail in the same way."""
     return min(2 * failed_after_s + margin_s, limits.PROBATION_S)
+
+
+def slow_start_s(longest_s: float) -> float:
+    """Return after how long a start counts as unusually slow, given the longest start of the program so far."""
+    return 2 * longest_s + 30.0

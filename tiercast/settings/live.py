@@ -9,6 +9,7 @@ Invariants:
 """
 
 import contextlib
+import functools
 import inspect
 import logging
 import math
@@ -89,6 +90,8 @@ class _Process:
         )
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.last_call: callbacks.Outcome | None = None
+        self.caller: callbacks.Caller | None = None
+        """Without the background thread, whoever reads the settings calls `on_change`."""
         self.acknowledging = threading.Lock()
         self.has_thread = False
         self.read_at = -math.inf
@@ -289,7 +292,7 @@ class Settings(closable.Closable, Generic[_M]):
 
     def _follow(self, process: _Process) -> None:
         """After an outage, all keys are read again, so that `error` is cleared even if no key has changed."""
-        is_resuming = False
+        is_resuming, process.caller = False, self._on_change and callbacks.Caller()
         while self._is_running and not process.owner.is_inherited:  # the threads of gevent survive a fork
             try:
                 pause_s = transport.PAUSE_S
@@ -310,6 +313,8 @@ class Settings(closable.Closable, Generic[_M]):
                 runtimes.run(process.runtime.sleep(pause_s))
             except runtimes.Interrupted:
                 process.runtime = runtimes.Limited(runtimes.BLOCKING)
+        if process.caller:
+            process.caller.close()
 
     def _watch(self, process: _Process, *, is_resuming: bool) -> None:
         process.turn.note_read()
@@ -401,7 +406,8 @@ class Settings(closable.Closable, Generic[_M]):
         process = self._process.get()
         is_retyped = any(key_names.is_type_marker(name) for name, _ in changed) and old and old.settings != new.settings
         if self._on_change is not None and (is_retyped or any(self._converter.uses(name) for name, _ in changed)):
-            process.last_call = callbacks.call(self._on_change, new.settings, self.prefix)
+            call = functools.partial(callbacks.call, self._on_change, new.settings, self.prefix)
+            process.last_call = process.caller.call(call) if process.caller else call()
         outcome = self._callback_error if process.last_call is None else process.last_call
 
         def acknowledge(callback_error: str) -> None:
@@ -431,7 +437,9 @@ class Settings(closable.Closable, Generic[_M]):
     def _get_status(self) -> reports.Status:
         in_use, rejection = self._in_use, self._rejection  # in this order, because a change clears the rejection first
         status, failure = in_use if rejection is None else rejection.add_to(in_use), self._callback_error
-        staged, has_waited = self._process.get().turn.request
+        call = (process := self._process.get()).last_call
+        is_busy = isinstance(call, callbacks.Pending) and not call.future.done()  # it would block the others' turns
+        staged, has_waited = (0, False) if is_busy else process.turn.request
         return status._replace(callback_error=failure or status.callback_error, staged=staged, has_waited=has_waited)
 
     def _convert(self, snapshot: sources.Snapshot) -> _M:

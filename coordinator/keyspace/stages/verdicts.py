@@ -9,6 +9,7 @@ Invariants:
 - One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
   same fault with the previous values.
 - An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
+- A stage does not wait for its deadline if a program that nobody restarts is down.
 - The deadline moves once for a suspect, a batch worker and `restart_when`, and for each replica that awaits a turn.
 """
 
@@ -25,7 +26,7 @@ from coordinator.keyspace.stages import baselines, observations, record
 from tiercast.api import readers, staged_changes
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
-from tiercast_core.propagation.keys import program_hosts
+from tiercast_core.propagation.keys import live_turns, program_hosts
 from tiercast_core.settings import turn_progress
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
@@ -113,6 +114,7 @@ class StageEvaluator:
         """In the last stage, the suspects at the moment when all other witnesses had first passed."""
         self._offline_since = math.inf
         """Since when an early stage has waited only for offline witnesses."""
+        self._missing_since: dict[record.Witness, float] = {}
         self.due_at = now + self._stage_s
         """When the programs that ran with the change at the last observation will have run for long enough."""
 
@@ -142,7 +144,12 @@ class StageEvaluator:
         }
         self._extend_deadline(statuses, programs, seen, now)
         is_late = now >= self._deadline + sum(self._extensions_s.values())
-        awaited = self._find_awaited(statuses, is_late=is_late)
+        awaited = self._find_awaited(statuses, seen, is_late=is_late)
+        if lost := self._find_lost(awaited, programs, seen, now):
+            limit = durations.format_option(live_turns.SUCCESSOR_S)
+            return Verdict(
+                Kind.FAIL, f"{_list(lost, programs)} ended or fell silent, and did not return within {limit}"
+            )
         is_stalled = set(awaited.values()) == {Status.OFFLINE}
         self._offline_since = min(self._offline_since, now) if is_stalled else math.inf
         if now - self._offline_since >= OFFLINE_S and (replacement := ask_to_replace(self._change, _sites(awaited))):
@@ -153,15 +160,18 @@ class StageEvaluator:
             text = worst.value.format(_list(own, programs))
             if not is_late or worst is Status.ACCEPTED:
                 turns = turn_progress.describe([one for own in programs.values() for one in own])
-                time = self._describe_time(worst, [one for witness in own for one in programs.get(witness.digest, ())])
+                time = self._describe_time(worst, own, programs)
                 details = "; ".join(filter(None, (turns, time)))
                 return Verdict(Kind.WAIT, f"{text} ({details})" if details else text)
             reason = next((one.reason for one in programs.get(own[0].digest, ()) if one.reason), "")
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}", reason)
         return self._conclude(statuses, programs, seen, now, is_late=is_late)
 
-    def _describe_time(self, status: Status, processes: Sequence[readers.Reader]) -> str:
+    def _describe_time(self, status: Status, witnesses: Sequence[record.Witness], programs: _Programs) -> str:
         """Say how long a wait can last. The text must not count down, because every new text is sent to the clients."""
+        processes = [one for witness in witnesses for one in programs.get(witness.digest, ())]
+        if status is Status.MISSING and self._missing_since:
+            return f"the change goes back after {durations.format_option(live_turns.SUCCESSOR_S)} without one"
         if status is Status.QUEUED:
             restarts = any(one.restarts or one.role for one in processes)
             canary_s = max(self._stage_s, self._change.probation_s * restarts)
@@ -227,6 +237,20 @@ class StageEvaluator:
                 reason = one.reason or one.failure_causes[-1]
                 return Verdict(Kind.FAIL, f"{observations.describe(one)} has failed twice", reason)
         return None
+
+    def _find_lost(
+        self, awaited: _Statuses, programs: _Programs, seen: observations.Observation, now: float
+    ) -> list[record.Witness]:
+        """Return the programs that nobody restarts. A supervisor that has restarted a program may only be pausing."""
+        supervised = {key for key, own in programs.items() if any(one.failed_ago_s for one in own)}
+        exempt = self._roles, self._restless, self._unconfirmed, supervised
+        self._missing_since = {
+            one: self._missing_since.get(one, now)
+            for one, status in awaited.items()
+            if status is Status.MISSING and not any(one.digest in own for own in exempt)
+            if not (one.server in seen.incomplete if one.server else seen.lacks_clients)
+        }
+        return [one for one, since in self._missing_since.items() if now - since >= live_turns.SUCCESSOR_S]
 
     def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
         """Return the times of a program's failures since its site has got the change."""
@@ -322,10 +346,11 @@ class StageEvaluator:
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
-    def _find_awaited(self, statuses: _Statuses, *, is_late: bool) -> _Statuses:
+    def _find_awaited(self, statuses: _Statuses, seen: observations.Observation, *, is_late: bool) -> _Statuses:
         """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
         proven = {one.site for one, status in statuses.items() if status is Status.PASSED}
         awaited = {one: own for one, own in statuses.items() if self._must_wait(one, own, proven, is_late=is_late)}
+        awaited |= {one: own for one, own in statuses.items() if own is Status.MISSING and one.digest in seen.crashed}
         if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Status.SUSPECT}:
             self._suspects = set(awaited)
         return {one: own for one, own in awaited.items() if self._suspects is None or one in self._suspects}

@@ -7,7 +7,7 @@ from coordinator.keys import followers
 from coordinator.keyspace.sites import evaluation
 from coordinator.keyspace.stages import observations, record, selection
 from coordinator.request import context
-from coordinator.settings import server_readers, site_readers
+from coordinator.settings import client_turns, server_readers, site_readers
 from coordinator.state import holds
 from tiercast.api import readers
 from tiercast.common import key_names
@@ -67,6 +67,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
             if one.enabled
         },
         collecting_s=max(summary.collecting_s, server_readers.ROUND_S * is_reconnecting),
+        crashed=client_turns.find_crashed(ctx, question.folder) if question.includes_clients else (),
     )
 
 

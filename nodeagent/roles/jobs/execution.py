@@ -113,7 +113,7 @@ class Execution:
 
     async def _run(self) -> int | None:
         target, params = self.program, self.program.params
-        start_timeout_s = units.parse_duration_s(params.start_timeout)
+        start_timeout_s = units.parse_duration_s(params.start_limit)
         await server_order.wait_for_dependencies(target, start_timeout_s)
         await startup.install(target)
         target.enforce_limits()

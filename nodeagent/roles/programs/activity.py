@@ -379,7 +379,7 @@ class ModeController:
         counts as ready too, because it may accept writes although its probe fails.
         """
         now_s = active_state.now_s()
-        timeout_s = units.parse_duration_s(self._control.now().params.start_timeout)
+        timeout_s = units.parse_duration_s(self._control.now().params.start_limit)
         if self._group and not self._ready_s and (self._control.is_ready() or now_s - self._spawned_s > timeout_s):
             self._ready_s = now_s
             self._forget_planned_stop()

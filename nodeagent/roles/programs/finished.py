@@ -66,7 +66,7 @@ def _params_digest(target: program.Program, **changes: object) -> bytes:
     changes.
     """
     blank = process_params.ProcessParams(command=target.params.command)
-    quiet = {name: getattr(blank, name) for name in process_params.QUIET}
+    quiet = {name: getattr(blank, name) for name in process_params.QUIET} | {"start_timeout": "5m"}  # as stored
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet, **changes))
     if target.params.ready is blank.ready:  # a stored digest must not depend on the server's default
         values["ready"]["after"] = "1s"

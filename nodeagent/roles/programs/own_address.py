@@ -51,7 +51,7 @@ async def wait(target: program.Program, spent_s: float = 0.0) -> None:
             note.touch()  # noqa: ASYNC240 an empty file in a local folder
     elif note.exists():  # noqa: ASYNC240 a single check of a local folder
         _LOG.info("waiting for the server's address", role=target.context.role, address=address)
-        with anyio.move_on_after(SHARE_OF_TIMEOUT * units.parse_duration_s(target.params.start_timeout) - spent_s):
+        with anyio.move_on_after(SHARE_OF_TIMEOUT * units.parse_duration_s(target.params.start_limit) - spent_s):
             while _is_missing(address):  # noqa: ASYNC110 only a bind shows that an address is usable
                 await anyio.sleep(PAUSE_S)
             return

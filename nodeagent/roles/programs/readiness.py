@@ -188,7 +188,7 @@ class Machine:
         if params.ready.after is not None:
             return self._entered_at + durations.seconds(params.ready.after)
         if params.health_probe.restart_after is not None and self.limits_start and not self._standby:
-            return self._entered_at + durations.seconds(params.start_timeout)
+            return self._entered_at + durations.seconds(params.start_limit)
         return None
 
     def handle(self, event: Input, now: float) -> tuple[Output, ...]:
@@ -287,7 +287,7 @@ class Machine:
             return ()
         if self.params.ready.after is not None:
             return self._enter(Phase.READY, HEALTHY, now)
-        return self._restart(f"the readiness probe did not succeed within {self.params.start_timeout}", now)
+        return self._restart(f"the readiness probe did not succeed within {self.params.start_limit}", now)
 
     def _restart(self, problem: str, now: float) -> tuple[Output, ...]:
         detail = f"the program is being restarted: {problem}"

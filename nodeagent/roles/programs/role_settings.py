@@ -22,12 +22,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from nodeagent.roles import durations
+from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import program, readiness, settings_feed
 from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
-from tiercast.common import key_types, limits, redaction, wording
+from tiercast.common import backoff, key_types, limits, redaction, wording
 from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
@@ -145,6 +145,8 @@ class RoleSettings:
         """Whether the folder is not published to this server."""
         self._postponed = self._save_problem = self._unhealthy = ""
         self._busy_since = self._started_at = math.inf
+        self._longest_starts_s: dict[process_params.Ready, float] = {}
+        """The longest start with the present probe, if there has been one."""
         self._is_switching = self._is_finished = self._is_stopping = self._may_start = False
         self._number = int(self._now() * 1000)  # above the numbers of the role's earlier instances
         self._sent: object = None
@@ -178,8 +180,9 @@ class RoleSettings:
     def start_run(self) -> Mapping[str, str]:
         """Return the variables for the process that is about to start."""
         self._started_at, self._is_switching, self._unhealthy = self._now(), False, ""
-        self._fallback.ready_timeout_s = self._start_timeout_s()
         values = self._fallback.start(self._started_at)
+        is_attempt = values is self._fallback.newest and self._fallback.can_fall_back
+        self._fallback.ready_timeout_s = self._attempt_timeout_s() if is_attempt else self._start_timeout_s()
         if overridden := sorted(self._overriding.intersection(convert(self._control.current(), values.snapshot))):
             self._note(f"the role's own variables override these keys: {wording.listing(overridden)}")
         self._changed()
@@ -188,6 +191,9 @@ class RoleSettings:
     def on_health(self, machine: readiness.Machine) -> None:
         """Note the state of the program's probes."""
         if machine.phase is readiness.Phase.READY:
+            if self._fallback.running is not None and not self._fallback.is_ready:
+                probe, start_s = self._control.current().params.ready, self._now() - self._started_at
+                self._longest_starts_s = {probe: max(start_s, self._longest_starts_s.get(probe, 0.0))}
             self._fallback.on_ready(self._now())
         self._unhealthy = machine.report.detail if machine.report.code == role.PROBE_FAILED else ""
         self._passes_probes = machine.phase is readiness.Phase.READY and not self._unhealthy
@@ -313,14 +319,20 @@ class RoleSettings:
             self._postponed, self._busy_since = "", math.inf
             self._turns.withdraw()
         if step is settings_fallback.Step.ABANDON or (self._unhealthy and fallback.has_other_values):
-            timeout = self._control.current().params.start_timeout
-            late = f"the program did not become ready within {timeout}"
-            self.on_failure(f"the health probe has failed: {self._unhealthy}" if self._unhealthy else late)
+            unhealthy = self._unhealthy and f"the health probe has failed: {self._unhealthy}"
+            self.on_failure(unhealthy or self._describe_timeout())
             self._control.abandon()
         elif step is settings_fallback.Step.RESTART:
             await self._restart_unless_postponed()
         elif may_start and fallback.running is None:
             self._control.start()
+
+    def _describe_timeout(self) -> str:
+        if (timeout_s := self._fallback.ready_timeout_s) < self._start_timeout_s():
+            limit = f"{timeout_s:g}s, which is much longer than its earlier starts (`start_timeout` allows more)"
+        else:
+            limit = self._control.current().params.start_limit
+        return f"the program did not become ready within {limit}"
 
     async def _restart_unless_postponed(self) -> None:
         started_at = self._started_at
@@ -417,7 +429,7 @@ class RoleSettings:
             used = None  # a restore has renumbered the store since the values were saved
         reason = self._invalid or fallback.rejection or self._turns.rejection
         if not reason and fallback.in_use is not fallback.newest:
-            ack = msgspec.structs.replace(ack, ready_timeout_s=self._start_timeout_s())
+            ack = msgspec.structs.replace(ack, ready_timeout_s=self._attempt_timeout_s())
         return msgspec.structs.replace(
             ack,
             revision=used.revision if used else 0,
@@ -467,7 +479,14 @@ class RoleSettings:
         output.add_note(self._context.log_path, text)
 
     def _start_timeout_s(self) -> float:
-        return durations.seconds(self._control.current().params.start_timeout)
+        return durations.seconds(self._control.current().params.start_limit)
+
+    def _attempt_timeout_s(self) -> float:
+        """Return how long the program may take with new values. It is down meanwhile, although others would work."""
+        params = self._control.current().params
+        if params.start_timeout or (longest_s := self._longest_starts_s.get(params.ready)) is None:
+            return self._start_timeout_s()
+        return min(math.ceil(backoff.slow_start_s(longest_s)), self._start_timeout_s())
 
     def _wall_offset_s(self) -> float:
         return self._context.clock.wall() - self._now()

@@ -7,6 +7,7 @@ import itertools
 import os
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -14,7 +15,7 @@ import tiercast.aio
 from tests.support import conditions, direct_world
 from tiercast import errors
 from tiercast.api import base, kv, readers, staged_changes
-from tiercast.settings import sources, staged_keys
+from tiercast.settings import callbacks, sources, staged_keys
 
 pytestmark = pytest.mark.integration
 V = base.Verb
@@ -149,6 +150,33 @@ def test_a_change_that_goes_back_never_reaches_the_waiting_processes(folder):
     assert [one.mode for one in seen] == ["new", "old"]
 
 
+def test_a_process_whose_callback_hangs_goes_back_too(folder, monkeypatch):
+    def use(shop):
+        seen.append(shop.mode)
+        if shop.mode == "hangs":
+            release.wait()
+
+    seen, release = [], threading.Event()
+    monkeypatch.setattr(callbacks, "PATIENCE_S", 0.05)
+    with contextlib.ExitStack() as stack:
+        stack.callback(release.set)
+        hanging = stack.enter_context(folder.system.client().settings(folder.prefix, Shop, on_change=use))
+        folder.await_readers(current=1)
+        folder.stage(mode="hangs")
+        conditions.until(lambda: seen, "the callback begins")
+        folder.abort()
+        conditions.until(lambda: hanging.current.mode == "old", "the withdrawn value is gone")
+        folder.client.put(f"{folder.prefix}mode", "other")
+        conditions.until(lambda: hanging.current.mode == "other", "a later write arrives")
+        folder.await_readers(current=0)
+
+        healthy = stack.enter_context(folder.system.client().settings(folder.prefix, Shop))
+        folder.await_readers(current=1)
+        release.set()
+        folder.await_readers(current=2)
+        assert (seen, healthy.current.mode) == (["hangs", "other"], "other")
+
+
 def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
     def launch(name):
         system = folder.system
@@ -170,6 +198,9 @@ def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
         (first,) = conditions.until(lambda: [name for name in "abc" if processes[name].poll()], "a process ends")
         folder.system.world.clock.now += 0.1
         launch(first)
+        conditions.until(lambda: (tmp_path / "used").read_text().count(f"{first} old") == 2, "its successor starts")
+        assert folder.change.state == staged_changes.RUNNING
+        folder.pass_stage_time()
         conditions.until(lambda: folder.change.state == staged_changes.WENT_BACK, "the change goes back")
         assert "has ended with these values twice" in folder.change.reason
         assert [processes[name].poll() for name in "abc" if name != first] == [None, None]

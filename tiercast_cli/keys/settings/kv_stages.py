@@ -17,7 +17,7 @@ from tiercast_cli.keys import kv_requests
 
 POLL_S: Final = 0.5  # while the coordinator cannot wait for the next event
 OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
-RETURN_S: Final = 10.0  # for which `kv abort` waits until the programs have the earlier values
+RETURN_S: Final = 10.0  # for which a command waits until the programs have the earlier values
 _UNCONFIRMED: Final = {
     readers.WAITING: "no answer yet",
     readers.REJECTED: "the earlier values are rejected",
@@ -211,6 +211,7 @@ def _print_end(console: session.Session, change: staged_changes.Change, say: Cal
     for line in _describe_end(change):
         say(line)
     if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
+        _warn_of_unconfirmed(console, change)
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
     elif change.state in _ADVICE:
         console.message(f"hint: {_ADVICE[change.state]}")
@@ -270,6 +271,13 @@ def exit_code(change: staged_changes.Change) -> int:
     return _EXITS.get(change.state, exits.Exit.FAILED)
 
 
+def _warn_of_unconfirmed(console: session.Session, change: staged_changes.Change) -> None:
+    has_stayed = change.state in {staged_changes.STUCK, staged_changes.REJECTED}
+    if not has_stayed and (change.reached_sites or change.is_written):
+        for line in _describe_unconfirmed(console, change):
+            console.message(f"warning: {wording.escape_line_breaks(line)}")
+
+
 def _describe_unconfirmed(console: session.Session, change: staged_changes.Change) -> Iterator[str]:
     """Wait briefly, and yield the lines about the programs that a change has reached, and that have not gone back."""
     ask = key_requests.get("readers", {"prefix": change.prefix, "wait": f"{RETURN_S:g}s"})
@@ -312,7 +320,6 @@ def abort(prefix: str, form: str) -> int:
         raise errors.ConflictError("the staged change has just ended by itself", hint="see `tiercast kv readers`")
     if not printing.print_structured(console, form, answer.body):
         console.say("\n".join(_describe_end(after)) if was_running else "closed the problem of the last staged change")
-    if was_running and after.state != staged_changes.STUCK and (after.reached_sites or after.is_written):
-        for line in _describe_unconfirmed(console, after):
-            console.message(f"warning: {wording.escape_line_breaks(line)}")
+    if was_running:
+        _warn_of_unconfirmed(console, after)
     return exits.Exit.FAILED if was_running and after.state == staged_changes.STUCK else exits.Exit.OK

@@ -4,7 +4,8 @@ staged change. The module is pure, and all times are monotonic.
 Invariants:
 
 - One process goes first. The others follow together, once it has lived with the change for the stage time.
-- If the first process fails, only a process that has started since takes its place, and only once.
+- If the first process fails, only a process that has started since takes its place, and only once. That
+  process starts with the previous values, because gunicorn ends all its workers if one of them fails to start.
 """
 
 import dataclasses
@@ -15,6 +16,7 @@ from tiercast.api import readers
 from tiercast_core.propagation.keys import reader_table
 
 SUCCESSOR_S: Final = 30.0  # for a supervisor to restart the first process; a live one reports again sooner
+WARM_UP_S: Final = 10.0  # for that process to finish its start
 _GRANTED: Final = readers.TurnDecision(is_granted=True)
 _UNKNOWN_FIRST: Final = "the process that went first before the failover"
 
@@ -37,15 +39,18 @@ class _First:
 
     name: str
     alive_at: float
+    granted_at: float = -math.inf
     accepted_at: float = math.inf
     ended_at: float = math.inf
     """When its end was noticed. A process that has only lost its connection can report again."""
     exception: str = ""
+    has_crashed: bool = False
 
     def update(self, entry: reader_table.Entry | None, revision: int, now: float) -> None:
         if entry is None or not _is_alive(entry, now):
             self.ended_at = min(self.ended_at, now)
             self.exception = entry.ack.callback_error if entry and entry.ack.closed else ""
+            self.has_crashed = bool(self.exception) or (entry is not None and not entry.ack.closed)
             return
         is_observed = entry.connection is not None and not entry.connection.has_ended
         self.ended_at, self.alive_at = math.inf, now if is_observed else entry.reported_at
@@ -68,13 +73,13 @@ class Queue:
         """
         own = table.get(key)
         assert own is not None
-        if self._is_proven or key in self._firsts:
+        if self._is_proven:
             return _GRANTED
+        if key in self._firsts:
+            return _GRANTED if now >= self._firsts[key].granted_at else _wait("the end of its start")
         if not self._firsts and not self._find_first(table, key, own, now, is_collecting=is_collecting):
             return None if is_collecting else self._grant(key, own, now)
-        for other, one in self._firsts.items():
-            one.update(table.get(other), self._terms.revision, now)
-        last = next(reversed(self._firsts.values()))
+        last = self._update(table, now)
         failed = [one for one in self._firsts.values() if self._has_failed(one)]
         accepted_at = min((one.accepted_at for one in self._firsts.values() if one not in failed), default=math.inf)
         self._is_proven = last not in failed and last.alive_at >= accepted_at + self._terms.stage_s
@@ -82,8 +87,12 @@ class Queue:
             return _GRANTED
         if last.ended_at == math.inf:
             return _wait(f"{self._terms.stage_s:g}s with these values on {last.name}")
-        if last not in failed or (len(failed) == 1 and own.first_reported_at > last.alive_at):
+        if last not in failed:
             return self._grant(key, own, now)
+        if len(failed) == 1 and own.first_reported_at > last.alive_at:
+            self._grant(key, own, now)
+            self._firsts[key].granted_at = own.first_reported_at + min(WARM_UP_S, self._terms.stage_s)
+            return self.decide(table, key, now, is_collecting=is_collecting)
         if len(failed) == 1 and now < last.ended_at + SUCCESSOR_S:
             return _wait(f"the restart of {last.name}, which has ended with these values")
         how = "twice" if len(failed) > 1 else "and has not been restarted"
@@ -91,6 +100,18 @@ class Queue:
         cause = f" ({last.exception})" if last.exception else ""
         reason = f"{last.name} has ended with these values {how}{cause}"
         return readers.TurnDecision(is_rejected=True, reason=reason)
+
+    def has_crashed(self, table: reader_table.Table, now: float) -> bool:
+        """Return whether the first process was killed or has raised an exception, and has no successor."""
+        if self._is_proven or not self._firsts:
+            return False
+        return self._has_failed(last := self._update(table, now)) and last.has_crashed
+
+    def _update(self, table: reader_table.Table, now: float) -> _First:
+        """Return the last of the processes that have gone first."""
+        for key, one in self._firsts.items():
+            one.update(table.get(key), self._terms.revision, now)
+        return next(reversed(self._firsts.values()))
 
     def _find_first(
         self,

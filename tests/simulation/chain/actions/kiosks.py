@@ -190,6 +190,12 @@ def occupy_kiosks(world, seconds):
     world.notes[IDLE_CHECK] = KERNEL.now + seconds
 
 
+@registry.action(weight=0)
+def unset_kiosk_timeout(world):
+    """For stories: the kiosks get the default `start_timeout`."""
+    world.apply(lambda wanted: wanted["templates"][KIOSK]["params"].pop("start_timeout"))
+
+
 @registry.action(weight=0, folder=(FOLDER,))
 def move_kiosk_settings(world, folder):
     """For stories: give the kiosks another folder."""

@@ -78,19 +78,44 @@ def test_the_stage_time_counts_from_the_acceptance():
 
 @pytest.mark.parametrize("programs", [(), (changed(TILL, state="silent"),), (changed(TILL, program="other"),)])
 @pytest.mark.parametrize("offline", [(), ("b1-a",)])
-def test_silence_times_out_in_an_early_stage_and_is_named_in_the_last(programs, offline):
-    early, last = Stage(TILL), Stage(TILL, POD, is_last=True)
-    kinds = [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in (309, 310))]
-    assert kinds == [WAIT, WAIT, TIME_OUT]
+def test_silence_ends_an_early_stage_and_is_named_in_the_last(programs, offline):
+    early, last, times = Stage(TILL), Stage(TILL, POD, is_last=True), (305, 309, 310) if offline else (5, 34, 35)
+    kinds = [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in times)]
+    assert kinds == [WAIT, WAIT, WAIT, TIME_OUT if offline else FAIL]
     assert [last.at(now, POD, *programs, offline=offline) for now in (0, 10)] == [WAIT, PASS]
     assert "b1-a" in last.notes
 
 
-@pytest.mark.parametrize("programs", [(), (changed(POD, state="silent"),), (changed(POD, is_unobserved=True),)])
-def test_the_last_stage_times_out_if_its_only_program_shows_no_sign_of_life(programs):
+def test_the_last_stage_times_out_if_its_only_program_shows_no_sign_of_life():
+    stage, pod = Stage(POD, is_last=True), changed(POD, is_unobserved=True)
+    assert [stage.at(now, changed(pod, age_s=now)) for now in (0, 40, 309)] == [WAIT] * 3
+    assert stage.at(310, changed(pod, state="silent")) == TIME_OUT
+
+
+@pytest.mark.parametrize("programs", [(), (changed(POD, state="silent"),)])
+def test_the_change_goes_back_soon_if_nobody_restarts_its_only_program(programs):
     stage = Stage(POD, is_last=True)
-    assert [stage.at(now, *(changed(one, age_s=now) for one in programs)) for now in (0, 40, 309)] == [WAIT] * 3
-    assert stage.at(310, *(changed(one, state="silent") for one in programs)) == TIME_OUT
+    assert [stage.at(now, *programs) for now in (1, 30, 31)] == [WAIT, WAIT, FAIL]
+    assert stage.verdict.text == "shop ended or fell silent, and did not return within 30s"
+
+
+def test_a_program_is_not_lost_while_a_new_leader_collects_reports_or_after_it_has_returned():
+    stage = Stage(POD, is_last=True)
+    assert [stage.at(now, lacks_clients=now < 30) for now in (0, 30, 59)] == [WAIT] * 3
+    assert [stage.at(60, changed(POD, state="waiting")), stage.at(61), stage.at(90), stage.at(91)] == [WAIT] * 3 + [
+        FAIL
+    ]
+
+
+def test_a_role_without_a_report_has_until_the_deadline():
+    stage = Stage(ROLE)
+    assert [stage.at(now) for now in (0, 309, 310)] == [WAIT, WAIT, TIME_OUT]
+
+
+def test_a_client_that_has_crashed_takes_the_change_back_although_another_program_has_passed():
+    other, crashed = changed(POD, program="other"), {observations.digest("", "shop", "shop")}
+    stage = Stage(POD, other, is_last=True)
+    assert [stage.at(now, other, crashed=crashed) for now in (0, 29, 30)] == [WAIT, WAIT, FAIL]
 
 
 def test_a_process_without_a_connection_passes_with_its_next_report():
@@ -127,7 +152,7 @@ def test_a_postponed_restart_extends_the_deadline_by_at_most_give_up(one, deadli
         (ROLE, {"ready_s": None, "ready_timeout_s": 300.0}, "the readiness of till on b1-a (a start may take 5m)"),
         (ROLE, {"ready_s": None, "ready_timeout_s": 900.0}, "(the stage times out after 5m10s)"),
         (POD, {}, "an answer from shop (the stage times out after 5m10s)"),
-        (POD, {"state": "silent"}, "a report from shop (the stage times out after 5m10s)"),
+        (POD, {"state": "silent"}, "a report from shop (the change goes back after 30s without one)"),
         (POD, {"awaits_turn": True}, "(0 of 1 replica done; the first replica tries the change for 10s)"),
         (POD, {"awaits_turn": True, "restarts": True}, "the first replica tries the change for 1m)"),
     ],
@@ -285,7 +310,7 @@ def test_a_program_that_the_previous_change_has_brought_down_keeps_its_veto(one,
     assert stage.at(20, changed(crashed(20, -3, 19, one=one), **down)) == WAIT
     assert stage.at(40, crashed(40, -3, 19, 39, one=one)) == FAIL
     stage = begin()
-    assert [stage.at(10), stage.at(310)] == [WAIT, TIME_OUT]
+    assert [stage.at(now, changed(crashed(now, -3, one=one), **down)) for now in (10, 310)] == [WAIT, TIME_OUT]
 
 
 def test_two_failures_of_a_program_without_a_veto_fail_the_command():
