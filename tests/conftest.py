@@ -91,7 +91,7 @@ SLOW = tuple(
 )
 """The files and folders that `make test-slow` runs instead of `make test`."""
 ON_REAL_CLOCK = ("contracts", "security", "integration")
-"""The suites in which a stall of a busy machine could trigger a timeout of the product."""
+"""The suites in which a stall of a busy machine could trigger a timeout of the product, as in any test with etcd."""
 LONG_TIMEOUTS_S = {
     "dials": {"tiercast.common.limits.DIAL_TIMEOUT_S": 60.0},
     "store": {
@@ -313,7 +313,8 @@ def cached_entry_points() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def long_timeouts(request: pytest.FixtureRequest) -> Iterator[None]:
     """Lengthen the product's timeouts in this process, except for the groups that a `real_timeouts` mark names."""
-    groups = dict(LONG_TIMEOUTS_S) if suite_of(request.node.nodeid) in ON_REAL_CLOCK else {}
+    is_on_real_clock = suite_of(request.node.nodeid) in ON_REAL_CLOCK or request.node.get_closest_marker("etcd")
+    groups = dict(LONG_TIMEOUTS_S) if is_on_real_clock else {}
     for name in {name for mark in request.node.iter_markers("real_timeouts") for name in mark.args}:
         del groups[name]
     with pytest.MonkeyPatch.context() as patch:

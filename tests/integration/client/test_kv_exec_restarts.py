@@ -127,9 +127,10 @@ def test_a_program_that_fails_twice_after_a_restart_returns_to_the_last_good_val
 def test_without_ready_the_exit_code_0_ends_the_command_also_after_a_restart(till):
     till.put("good")
     process = till.start(program=("sh", "-c", "echo $URL; [ $URL = done ] || exec sleep 600"))
+    assert read_lines(process, 1) == ["good"]
     till.await_report(state="current")
     till.put("done")
-    assert (process.wait(), read_lines(process, 3)) == (0, ["good", "done", ""])
+    assert (process.wait(), read_lines(process, 2)) == (0, ["done", ""])
 
 
 def test_values_that_were_cached_only_for_lack_of_others_are_rejected_at_each_start(till):
@@ -251,6 +252,7 @@ def test_a_program_that_fails_with_all_values_ends_the_command_with_its_exit_cod
     till.put("good")
     program = ("sh", "-c", "echo $URL; test -e ready-good && exit 7; touch ready-good; exec sleep 600")
     process = till.start(*options, program=program)
+    conditions.until((till.directory / "ready-good").exists)
     till.await_report(state="current")
     newest = till.put("other")
     assert (process.wait(), read_lines(process, 5)) == (7, ["good", "other", "other", "good", ""])

@@ -11,7 +11,7 @@ from tests.drill.keys import faults, wrong_values
 
 @pytest.mark.root
 @pytest.mark.programs
-@pytest.mark.timeout(1500)
+@pytest.mark.timeout(3000)
 @pytest.mark.parametrize(
     ("options", "played"),
     [

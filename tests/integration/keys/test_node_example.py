@@ -46,13 +46,14 @@ def test_the_example_accepts_rejects_and_reports_again_after_a_restart_of_the_ag
         try:
             expect("current", 1, "", price=250, discount=10)
             expect("rejected", 1, reason, discount=300)
-            assert program_problems.read(state) == "till rejects revision 2 of the settings in /kv/till/"
+            problem = conditions.until(lambda: program_problems.read(state))
+            assert problem == "till rejects revision 2 of the settings in /kv/till/"
             serving.cancel()
             conditions.until(lambda: not conditions.listens(path))
             serving, _ = portal.start_task(serve)
             expect("rejected", 1, reason)
             expect("current", 3, "", discount=None)
-            assert program_problems.read(state) == ""
+            conditions.until(lambda: program_problems.read(state) == "")
         finally:
             program.kill()
             program.wait()

@@ -36,8 +36,14 @@ def apply(world, *options, **programs):
     return world.run("apply", str(path), "--yes", *options)
 
 
-def starts(world, role):
-    return re.findall(r"started \d+ as (\w+)", (world.directory("c1") / "logs" / f"{role}.log").read_text())
+def await_starts(world, **users):
+    """A program counts as ready after a fixed time, by which it may not have written its line."""
+
+    def read():
+        logs = {role: (world.directory("c1") / "logs" / f"{role}.log").read_text() for role in users}
+        return {role: re.findall(r"started \d+ as (\w+)", text) for role, text in logs.items()}
+
+    two_site_cluster.until(lambda: read() == users, read)
 
 
 def test_a_program_runs_as_root_only_if_the_document_or_the_server_says_so():
@@ -51,12 +57,12 @@ def test_a_program_runs_as_root_only_if_the_document_or_the_server_says_so():
         two_site_cluster.until(lambda: apply(world, "--dry-run", old={}, new={}).code == 3, "`user` is required")
         assert apply(world, old={}, new={"user": "nobody"}).code == 0
         assert apply(world, old={"user": "root"}, new={"user": "nobody"}).code == 0
-        assert (starts(world, "old"), starts(world, "new")) == (["root"], ["nobody"])
+        await_starts(world, old=["root"], new=["nobody"])
 
         restart_agent(world, "TIERCAST_DEFAULT_USER=daemon")
         programs = {"old": {}, "new": {"user": "nobody"}, "third": {}}
         two_site_cluster.until(lambda: apply(world, **programs).code == 0, "`user` is not required")
-        assert (starts(world, "old"), starts(world, "third")) == (["root", "daemon"], ["daemon"])
+        await_starts(world, old=["root", "daemon"], third=["daemon"])
 
         checked = world.run("check-downgrade", "0.12.0")
         assert (checked.code, "old, third would run as root" in checked.out) == (4, True)

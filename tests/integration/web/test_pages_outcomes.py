@@ -4,6 +4,7 @@ import contextlib
 import functools
 import types
 
+import anyio
 import msgspec
 import pytest
 from playwright.async_api import expect
@@ -252,11 +253,13 @@ async def test_a_wrong_password_and_a_failed_logout_leave_the_user_logged_in(per
 
 
 async def test_restarts_stop_at_a_program_that_crashes_after_it_was_ready(chain, person):
-    page, restarted, crashed = person.page, [], set()
+    page, restarted, crashed, has_crashed = person.page, [], set(), anyio.Event()
     crash = msgspec.to_builtins(program_messages.Exit(chain.world.clock.wall(), "crash", 3))
 
     async def restart(route):
         restarted.append(route.request.url.split("/")[-2])
+        if len(restarted) > 1:  # the page would otherwise go on to the third role by itself
+            await has_crashed.wait()
         await route.fulfill(json={})
 
     async def describe(route):  # the simulated servers run no programs
@@ -271,8 +274,9 @@ async def test_restarts_stop_at_a_program_that_crashes_after_it_was_ready(chain,
     await button(page, "Restart selected").click()
     await confirm(page, "3")
     results = page.get_by_role("table", name="Restarts").locator(".state")
-    await expect(results).to_contain_text(["ready", "ready", "waiting"])
+    await expect(results).to_contain_text(["ready", "restarting", "waiting"])
     crashed.add(restarted[0])
+    has_crashed.set()
     await expect(results).to_contain_text(["crashed", "ready", "skipped"])
     crashed.add(restarted[1])
     await expect(results).to_contain_text(["crashed", "crashed", "skipped"])

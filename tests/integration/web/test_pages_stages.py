@@ -8,7 +8,7 @@ from coordinator.store import commands
 from tests.integration.web import tills as simulated_tills
 from tests.integration.web.key_pages import Keys
 from tests.integration.web.tills import BRANCHES, REASON, WRONG
-from tests.support import browser
+from tests.support import browser, conditions
 from tiercast.api import base, staged_changes
 from tiercast.common import key_names
 
@@ -17,7 +17,7 @@ pytestmark = [
     pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
     pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
 ]
-SOON_MS = 8000
+SOON_MS = 15_000
 """A page follows within 2 s, and a busy machine gets a margin."""
 
 
@@ -136,8 +136,10 @@ async def test_an_abort_names_the_offline_pilot_also_after_a_reload(folder):
     await folder.open()
     await folder.start_change_by_bob("tax", "21")
     await folder.expect("1 of 4 have the new values")
+    (pilot,) = await conditions.eventually(
+        lambda: [one for one in BRANCHES if folder.tills.seen[one][-1]["tax"] == "21"]
+    )
     await folder.click("Abort")
-    pilot = next(site for site in BRANCHES if folder.tills.seen[site][-1]["tax"] == "21")
     folder.chain.disconnect(pilot)
     await folder.click("Abort")
     for _ in range(2):
@@ -203,17 +205,17 @@ async def test_a_key_is_added_only_inside_the_folder(folder):
 
 async def test_the_servers_of_a_large_system_are_surveyed_again_only_after_a_change(folder):
     async def enlarge(route):
-        await route.fulfill(json=await (await route.fetch()).json() | {"servers": 1000})
+        await route.fulfill(json=await (await route.fetch()).json() | {"servers": 1500})
 
     await folder.open()
     await folder.page.route("**/kv/readers?*", enlarge)
     try:
-        await folder.expect("Checked every 20 s")
+        await folder.expect("Checked every 30 s")
         before = folder.tills.queries
         await anyio.sleep(2.5)
         assert folder.tills.queries == before
         await folder.put(f"{folder.tills.folder}tax", WRONG)
-        await expect(folder.page.get_by_role("main")).to_contain_text("0 of 3 use", timeout=15_000)
+        await expect(folder.page.get_by_role("main")).to_contain_text("0 of 3 use", timeout=25_000)
     finally:
         await folder.page.unroute_all(behavior="ignoreErrors")
 

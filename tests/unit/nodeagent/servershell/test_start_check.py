@@ -12,7 +12,7 @@ from nodeagent.servershell.old_data import start_check
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.supervision import machine, unreviewed_roles
 from tests.security import cluster
-from tests.support import builders
+from tests.support import builders, conditions
 from tiercast.common import clock, limits
 from tiercast_core import effects, names, role
 from tiercast_core.document import expansion
@@ -138,6 +138,7 @@ async def test_without_a_probation_old_workers_are_stopped_one_at_a_time_and_nev
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(server.check.run)
         for count in range(1, len(server.processes) + 1):
+            await conditions.eventually(lambda count=count: len(server.signals) >= count)
             await anyio.sleep(0.05)
             assert [signal for _name, signal in server.signals] == [machine.SIGTERM] * count
             name = server.signals[-1][0]
