@@ -483,6 +483,7 @@ NOT_STORED = {
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
+    "encoder of the registered line of exported keys": (key_lines._Line,),
     "second decoders of what is registered": (clean._Status, program_data._LastGood, needs.LastGoodParams),
 }
 """Types that have a codec and are no format of this product."""
