@@ -37,6 +37,8 @@ class DeferredSettings(live.Settings[_M]):
         self._earlier_revision = 0
         self.ready_timeout_s = 0.0
         """How long the program may take to become ready with new settings, if that is limited."""
+        self.news = threading.Event()
+        """Set when `latest` has changed. The owner clears it."""
 
     @property
     def reporter(self) -> reports.Reporter:
@@ -122,6 +124,10 @@ class DeferredSettings(live.Settings[_M]):
     def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
         self.loaded = contents
         return super()._take_cache(contents)
+
+    def _replace_state(self, new: live.Converted[_M], *, clears_error: bool = False) -> None:
+        super()._replace_state(new, clears_error=clears_error)
+        self.news.set()
 
     def _on_valid(self, new: live.Converted[_M]) -> None:
         pass

@@ -74,7 +74,7 @@ class Runner:
         self._has_ended = False
         self._turns = turns
         if turns is not None:
-            turns.attach(self._fallback, settings.reporter)
+            turns.attach(self._fallback, settings.reporter, settings.news)
         settings.ready_timeout_s = options.stop_delay_s + (options.ready_timeout_s if options.ready else UNCHECKED_S)
         self._is_advertised: bool | None = None
         self.has_failed = False
@@ -98,6 +98,7 @@ class Runner:
 
     def _run_once(self) -> int | None:
         """Return None if the program must be started again."""
+        self._settings.news.clear()
         self._take_latest()
         values = self._fallback.start(time.monotonic())
         self._report()
@@ -125,7 +126,7 @@ class Runner:
         """Wait until a step is due, or return None when the program has exited."""
         has_warned = False
         while True:
-            time.sleep(_POLL_S)
+            self._pause()
             command.reap()
             if time.monotonic() >= self._check_at and not _must_end(received):
                 self._check_readiness(command)
@@ -152,6 +153,12 @@ class Runner:
             if is_late and not has_warned:
                 self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
                 has_warned = True
+
+    def _pause(self) -> None:
+        """Wait for the next look at the program. New values, their settling and a turn end the wait early."""
+        settling_s = self._fallback.restart_at - time.monotonic()
+        self._settings.news.wait(min(settling_s, _POLL_S) if settling_s > 0 else _POLL_S)
+        self._settings.news.clear()
 
     def _startup_s(self) -> float:
         """Return the time until the first check. Without a check, the program is ready then."""
