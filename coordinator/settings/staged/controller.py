@@ -24,6 +24,7 @@ from tiercast_core.host import logs
 
 POLL_S: Final = 0.5  # between two rounds of requests to the servers of a stage
 SERVERS_PER_S: Final = 200  # a larger stage is asked less often
+HEAD_START_S: Final = 0.025  # for each full hundred of servers, between a delivery and its first round
 LEAST_PAUSE_S: Final = 0.05
 NOTICED_SITES: Final = 10  # in one round of requests after failures; one rejection is enough
 WRITES_S: Final = 0.1  # between two checks for other writes, which need no I/O while there are none
@@ -155,6 +156,9 @@ def notice_failure(ctx: context.RequestContext, site: str) -> None:
 
 async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
     hold_s = server_readers.HOLD_S  # the stage time of a program begins when its answer is known
+    if run.evaluator and (hundreds := _count_connected(ctx, run) // 100):
+        with run.waiting():  # most rejections come at once, and would have to wait for the whole round
+            await anyio.sleep(hundreds * HEAD_START_S)
     while not run.is_outdated:
         requested_at = ctx.clock.monotonic()
         with _logging_errors(run):
@@ -168,10 +172,15 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
         hold_s = 0.0
 
 
-def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float) -> float:
+def _count_connected(ctx: context.RequestContext, run: _Run) -> int:
+    """Count the connected servers at the sites that have the change."""
     sites, known = set(run.stored.change.reached_sites), ctx.convergence
     connected = (known.targets.get(server) for server, facts in known.facts.items() if facts.links)
-    interval_s = max(POLL_S, sum(one is not None and one.site in sites for one in connected) / SERVERS_PER_S)
+    return sum(one is not None and one.site in sites for one in connected)
+
+
+def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float) -> float:
+    interval_s = max(POLL_S, _count_connected(ctx, run) / SERVERS_PER_S)
     due_s = (due_at := run.evaluator.due_at if run.evaluator else requested_at) - ctx.clock.monotonic()
     # A round shortly before the stage can pass would delay the round that lets it pass.
     return max(due_s, LEAST_PAUSE_S) if due_at > requested_at and due_s < 1.5 * interval_s else interval_s
