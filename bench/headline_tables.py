@@ -279,7 +279,22 @@ def _kv_large(run: saved.Saved) -> Table:
             _find(run, f"{name}, {work}", "elapsed_s", _with_unit("s", 2)) for name in ("tiercast*", "etcd")
         )
         table.append((work[:1].upper() + work[1:], ours, theirs, _ratio(ours, theirs)))
-    return table
+    memory = _find(run, "relay *", "rss_bytes", _size)
+    return [*table, ("Memory of a relay with an etcd port", memory, None, None)] if memory else table
+
+
+def _with_baselines(form: Callable[[float], str]) -> "Extract":
+    """Return a table for cases that name some work and, after a semicolon, its baseline."""
+
+    def extract(run: saved.Saved) -> Table:
+        table: list[Sequence[Cell]] = [("Work", "Time", "Baseline", "Its time", "Ratio")]
+        for case in _list_cases(run, "work_ms"):
+            work, _, baseline = case.partition("; ")
+            ours, theirs = (_find(run, case, figure, form) for figure in ("work_ms", "baseline_ms"))
+            table.append((work, ours, baseline, theirs, _ratio(ours, theirs)))
+        return table
+
+    return extract
 
 
 def _kv_memory(run: saved.Saved) -> Table:
@@ -397,6 +412,8 @@ TABLES: Mapping[str, Source] = {
     "kv-settings": Source("kv-settings", _settings, ("etcd",)),
     "kv-settings-idle": Source("kv-settings-idle", _idle_settings, ("etcd",)),
     "kv-site-values": Source("kv-site-values", _site_values),
+    "kv-staged": Source("kv-staged", _with_baselines(_with_unit("ms", 1)), ("etcd",)),
+    "kv-baseline": Source("kv-baseline", _with_baselines(_FINE_MS)),
     "startup": Source("startup", _list_figure(("Command", "Time"), "elapsed_ms", _MS)),
     "outbox-send": Source("outbox-send", _outbox_send, ("nats",)),
     "applications": Source("applications", _applications),

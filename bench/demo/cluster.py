@@ -51,13 +51,16 @@ class World:
     """
 
     def __init__(
-        self, places: Mapping[str, addresses.ServerAddress] = addresses.PLACES, command_s: float | None = None
+        self,
+        places: Mapping[str, addresses.ServerAddress] = addresses.PLACES,
+        command_s: float | None = None,
+        program: str = "",
     ) -> None:
         """Create the temporary directory. `places` maps the name of each server that may be started to its site
-        and address. `command_s` replaces the default timeout of a command.
+        and address. `command_s` replaces the default timeout of a command, and `program` this installation's command.
         """
         self._command_s = command_s or COMMAND_S
-        self._addresses = places
+        self._addresses, self._program = places, program
         # The example's programs run `tiercast` and `python3`, which may be available only in these folders.
         folders = dict.fromkeys(str(pathlib.Path(path).parent) for path in (command(), sys.executable))
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
@@ -114,7 +117,7 @@ class World:
     def begin(self, *words: str, is_timed: bool = False) -> "subprocess.Popen[str]":
         """Start a `tiercast` command in the background."""
         running = subprocess.Popen(
-            [*self.inside.get("", ()), user_command() if is_timed else command(), *words],
+            [*self.inside.get("", ()), user_command() if is_timed else self._program or command(), *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -157,7 +160,7 @@ class World:
             words += ["--identity", str(identity)]
         with self.log(name).open("ab") as log:
             self.shells[name] = subprocess.Popen(
-                [*self.inside.get(name, ()), command(), *words],
+                [*self.inside.get(name, ()), self._program or command(), *words],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

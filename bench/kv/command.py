@@ -11,13 +11,15 @@ import pathlib
 import resource
 import shutil
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
 
 import click
 import msgspec
 
 from bench import machine, measures, showing
 from bench.kv import (
+    baseline,
     fan_out,
     idle_reports,
     importing,
@@ -27,6 +29,7 @@ from bench.kv import (
     render,
     settings,
     site_values,
+    staged,
     systems,
 )
 from bench.kv import published as published_keys
@@ -134,6 +137,19 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     metavar="SITES",
     help="Measure a folder with distinct values at this many sites instead, and at a tenth of them.",
 )
+@click.option(
+    "--staged",
+    "staged_sites",
+    type=click.IntRange(10, limits.SITES),
+    metavar="SITES",
+    help="Measure good and rejected staged changes at this many sites instead, and the restart by `kv exec`.",
+)
+@click.option(
+    "--baseline",
+    "other_command",
+    type=click.Path(exists=True, dir_okay=False, executable=True, resolve_path=True),
+    help="Compare `kv put` and `client.put` with the installation of this `tiercast` command instead.",
+)
 @_count("--servers", click.IntRange(1, 5_000), 1_000, "The number of servers for --published.")
 @_count("--sites", click.IntRange(1, 100), 10, "The number of sites for --published.")
 @click.option(
@@ -175,27 +191,30 @@ def kv(  # noqa: PLR0913 one for each option
     members: Sequence[str] = ("1", "3"), rows: Sequence[str] = tuple(python_client.ROWS), renders: bool = False,
     restart_keys: int | None = None, import_keys: int | None = None, memory_percent: int | None = None,
     stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
-    value_sites: int | None = None, large_keys: int | None = None,
+    value_sites: int | None = None, large_keys: int | None = None, staged_sites: int | None = None,
+    other_command: str | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
         figures = python_client.measure([int(count) for count in members], rows, seconds, stores)
         return showing.run(showing.Showing(form, None), figures)
     event_loop.tune_garbage_collection()
+    alternatives: tuple[tuple[object, Callable[[], Coroutine[Any, Any, list[measures.Measure]]]], ...] = (
+        (published, lambda: _published(servers, sites, changes)),
+        (value_sites, lambda: site_values.measure(value_sites or 0, changes)),
+        (staged_sites, lambda: staged.measure(staged_sites or 0, changes)),
+        (other_command, lambda: baseline.measure(other_command or "", changes)),
+        (renders, lambda: render.measure(changes)),
+        (programs, lambda: settings.measure_change(programs or 0, changes)),
+        (import_keys, lambda: importing.measure(import_keys or 0)),
+    )
+    if published or value_sites or staged_sites:
+        _allow_open_files()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
-        if published:
-            result = runner.run(_published(servers, sites, changes))
-        elif value_sites:
-            _allow_open_files()
-            result = runner.run(site_values.measure(value_sites, changes))
-        elif renders:
-            result = runner.run(render.measure(changes))
-        elif programs:
-            result = runner.run(settings.measure_change(programs, changes))
+        if chosen := next((measure for option, measure in alternatives if option), None):
+            result = runner.run(chosen())
         elif idle_programs:
             result = [one for store in stores for one in runner.run(idle_reports.measure(idle_programs, store))]
-        elif import_keys:
-            result = runner.run(importing.measure(import_keys))
         elif restart_keys or large_keys or memory_percent:
             result = runner.run(_single_members(restart_keys, large_keys, memory_percent or 0))
         else:
@@ -231,7 +250,6 @@ def _allow_open_files() -> None:
 
 
 async def _published(servers: int, sites: int, changes: int) -> list[measures.Measure]:
-    _allow_open_files()
     result = await published_keys.measure(servers, sites, changes)
     etcd_with_tls = functools.partial(fan_out.of_etcd, with_tls=True)
     for program, measure in (

@@ -1,4 +1,4 @@
-"""Compares bulk writes with etcd, and the commands that read many keys with etcdctl."""
+"""Compares bulk writes and large values with etcd, and the commands that read many keys with etcdctl."""
 
 import asyncio
 import contextlib
@@ -9,12 +9,17 @@ import subprocess
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+import grpc
+from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
+
 from bench import measures
 from bench.demo import observe
-from bench.kv import load, single_members, systems
+from bench.kv import load, settings, single_members, systems
 
 ROUNDS = 5
-READ_BYTES = 1024 * 1024
+READ_BYTES = VALUE_BYTES = 1024 * 1024
+GETS = 100
+RELAY_PORT = 2479
 _PREFIX, _WRITTEN = f"{systems.PREFIX}read/", f"{systems.PREFIX}written/"
 _LISTING, _WATCH = ("get", _PREFIX, "--prefix"), ("watch", _PREFIX, "--prefix", "--rev", "1")
 _COMMANDS = {
@@ -47,7 +52,42 @@ async def measure(keys: int) -> list[measures.Measure]:
                 await _run(members[0], ("configure", prefix, *options, "--yes"), b"")
             writes = {one: functools.partial(one.write_keys, count, load.VALUE, prefix) for one in members}
             found += await _take_turns(f"{case}, {count:,} keys", writes)
-        return found
+        found += await _compare_gets(*members)
+    return [*found, await _measure_relay()]
+
+
+async def _compare_gets(ours: _Member, theirs: _Member) -> list[measures.Measure]:
+    """Read one binary value with each blocking Python client. That of etcd calls gRPC without any wrapper."""
+    assert ours.world is not None
+    key, value = f"{systems.PREFIX}binary", os.urandom(VALUE_BYTES)
+
+    async def repeat(get: Callable[[], bytes | None]) -> None:
+        if any(get() != value for _ in range(GETS)):
+            raise observe.UnseenError("a get did not return the value that was written")
+
+    with (
+        contextlib.closing(settings.Operator(ours.world, 0).client) as client,
+        grpc.insecure_channel(theirs.endpoint.address, (("grpc.enable_http_proxy", 0),)) as channel,
+    ):
+        stub, request = rpc_pb2_grpc.KVStub(channel), rpc_pb2.RangeRequest(key=key.encode())
+        client.put(key, value)
+        stub.Put(rpc_pb2.PutRequest(key=key.encode(), value=value))
+        gets = {
+            ours: functools.partial(repeat, lambda: item.data if (item := client.get(key)) else None),
+            theirs: functools.partial(repeat, lambda: stub.Range(request).kvs[0].value),
+        }
+        return await _take_turns(f"{GETS} gets of 1 MiB, in Python", gets)
+
+
+async def _measure_relay() -> measures.Measure:
+    """Return the resident memory of an idle site relay with an etcd port."""
+    async with systems.ours() as world:
+        relay = f"  ic1: {{type: ic, order: 1, params: {{etcd_port: {RELAY_PORT}}}}}\nstructure:"
+        text = systems.DOCUMENT.replace("tiercast/1", "tiercast/2").replace("structure:", relay)
+        (world.root / "relay.yaml").write_text(text.replace("ws1]", "ws1, ic1]"), encoding="utf-8")
+        await asyncio.to_thread(systems.succeed, world, "apply", "relay.yaml", "--yes")
+        size_kib = observe.resident_kib(observe.holder((systems.C1.address, RELAY_PORT)).pid)
+    return measures.Measure(bench="kv", case="relay with an etcd port", figure="rss_bytes", value=1024 * size_kib)
 
 
 async def _take_turns(case: str, runs: Mapping[_Member, Callable[[], Awaitable[None]]]) -> list[measures.Measure]:

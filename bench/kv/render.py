@@ -113,19 +113,20 @@ async def _start_watchers(
         template, file = running.root / f"{folder}.j2", running.root / f"{folder}.conf"
         template.write_text(f"value {{{{ key('{folder}/value', '') }}}}\n", encoding="utf-8")
         arguments = ("--watch", *options, template, file, "--check", f"{_CHECK} {{file}}", "--", "cat", file)
-        process = await _start(running, (cluster.command(), "kv", "render", *arguments), stack)
+        process = await start(running, (cluster.command(), "kv", "render", *arguments), stack)
         watchers[name] = _Watcher(process, functools.partial(client.put, f"{folder}/value"))
     script = ("sh", "-c", _SCRIPT, running.root / "etcd.conf")
-    process = await _start(
+    process = await start(
         running, ("etcdctl", f"--endpoints={HOST}:{member.port}", "watch", "value", "--", *script), stack
     )
     watchers[BASELINE] = _Watcher(process, lambda value: member.put(b"value", value.encode()))
     return watchers
 
 
-async def _start(
+async def start(
     running: cluster.World, arguments: Sequence[str | pathlib.Path], stack: contextlib.AsyncExitStack
 ) -> asyncio.subprocess.Process:
+    """Start a process whose output is a pipe. Closing `stack` kills the process."""
     process = await asyncio.create_subprocess_exec(
         *arguments,
         env={"PATH": os.environ.get("PATH", os.defpath), contexts.VARIABLE: str(running.context_file)},

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import NamedTuple
 
-from bench.demo import cleanup
+from bench.demo import cleanup, cluster
 from bench.kv import etcd_client, systems
 from bench.store import etcd, ours
 
@@ -28,6 +28,7 @@ class Member(NamedTuple):
     pids: Callable[[], list[int]]
     begin_command: "Callable[..., subprocess.Popen[str]] | None" = None
     """Starts `tiercast kv` or etcdctl with these arguments."""
+    world: cluster.World | None = None
 
     async def write_keys(self, keys: int, value: bytes, prefix: str = systems.PREFIX) -> None:
         """Write the first `keys` keys in transactions, as an import does."""
@@ -68,6 +69,7 @@ async def start() -> AsyncIterator[tuple[Member, Member]]:
             start=lambda: asyncio.to_thread(world.start, "c1"),
             pids=lambda: [process.pid for process in cleanup.belonging(world.directory("c1"))],
             begin_command=functools.partial(world.begin, "kv", is_timed=True),
+            world=world,
         )
         peer = etcd.Etcd(pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-"))), 1)
         stack.push_async_callback(peer.close)

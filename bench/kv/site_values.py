@@ -49,7 +49,7 @@ _CONDITION: Final = {"if": {"properties": {"tax": {"const": 0}}}, "then": {"prop
 _T = TypeVar("_T")
 
 
-def _document(sites: int, address: str) -> bytes:
+def build_document(sites: int, address: str) -> bytes:
     """The master site is one of the sites."""
     branch = {"type": "communication", "domains": ["branch"], "roles": {"ic": {"type": "ic", "order": 1}}}
     branches = {
@@ -193,7 +193,7 @@ class _Chain:
 async def _chain(sites: int, address: str) -> AsyncIterator[_Chain]:
     async with systems.ours(address=address) as world:
         document = world.root / "chain.json"
-        document.write_bytes(_document(sites, address))
+        document.write_bytes(build_document(sites, address))
         await asyncio.to_thread(systems.succeed, world, "apply", str(document), "--yes", "--wait", "none")
         chain, servers = _Chain(world, sites, address), published.SimulatedServers(world)
         parent = address, limits.PORT_MIC

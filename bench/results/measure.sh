@@ -9,6 +9,7 @@
 #   bench/results/measure.sh /tmp/try quick [...]    the same at tiny sizes, to test the script
 #   MINUTES=90 bench/results/measure.sh ...          for a slower machine; sections that would end later are skipped
 #   PROGRAM=/opt/tiercast/bin/tiercast bench/results/measure.sh ...   measures another installation than the checkout's archive
+#   BASELINE=/tmp/venv/bin/tiercast bench/results/measure.sh ...      the installation that kv-baseline compares with
 # A section that fails leaves a log and keeps its previous runs. The other sections still run.
 set -u -o pipefail
 folder=${1:?specify a folder, as in: $0 two-cores}
@@ -29,6 +30,7 @@ if [ "${1:-}" = quick ]; then
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --failovers 0" store="--rounds 1 --seconds 0.1"
   kv_python="--seconds 0.2 --members 1" kv_keys=1000 kv_memory=1 outbox="--entries 200"
+  staged="10 --changes 1" puts="--changes 1"
   value_sites=100 kv_large=100 kv_import=100 programs=4 renders=2 starts=1 watchers="--events 50 --watchers 50 --changes 2" applications="--changes 1 --branches 2"
   chain="--sites 3 --sites 5 --changes 1" branches="--branches 2 --changes 1 --idle-seconds 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
@@ -38,6 +40,7 @@ else
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 7 --failovers 3" store="--rounds 1 --seconds 1"
   kv_python="--seconds 2" kv_keys=300000 kv_memory=100 outbox="--entries 10000"
+  staged="1000 --changes 5" puts="--changes 100"
   value_sites=1000 kv_large=100000 kv_import=20000 programs=1000 renders=100 starts=40 watchers= applications="--changes 8"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
   lines="--servers 100 --sites 10 --revisions 9 --only change --only reconnect"
@@ -70,10 +73,12 @@ section outbox-send       outbox --part send --branches 1 --system tiercast --sy
 section applications      applications $applications
 section kv-settings-idle  kv --idle-settings $((5 * programs))
 section kv-site-values    kv --site-values $value_sites
+section kv-staged         kv --staged $staged
 headline=("${sections[@]}")
 section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
 section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
 section kv-memory         kv --memory $kv_memory
+section kv-baseline       kv --baseline "${BASELINE:-}" $puts
 section kv-https          kv $kv --system https $watchers
 section propagation-64KiB propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all --also-tls
 section propagation-1MiB  propagation $tree --document-size $large --change both --revisions $of_large --mode lean --peers all \
@@ -109,6 +114,9 @@ for name in "${wanted[@]}"; do
   began=$SECONDS room=$((last - SECONDS)) longest=360
   case $name in branches|lines|kv|kv-*) longest=1800 ;; esac
   rm -f "$into/$name.log" "$into/$name.partial"
+  if [ "$name" = kv-baseline ] && [ -z "${BASELINE:-}" ]; then
+    echo "== $name: not measured, because BASELINE is not set"; continue
+  fi
   if [ $room -lt 45 ]; then
     echo "== $name: skipped after $SECONDS s"; failed=$((failed + 1)); continue
   fi

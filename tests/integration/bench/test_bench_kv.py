@@ -149,3 +149,24 @@ def test_the_cost_of_reports_is_the_difference_to_the_same_programs_without_them
     shares = {one.figure.removesuffix("_cpu_percent"): one.value for one in found}
     assert min(shares["settings"], shares["watches"]) > 0
     assert shares["reports"] == pytest.approx(shares["settings"] - shares["watches"], abs=0.001)
+
+
+def run_bench(*options: str) -> dict[tuple[str, str], float]:
+    argv = (installation.command(), "bench", "kv", *options, "--changes", "1", "-o", "json")
+    found = saved.of(subprocess.check_output(argv, text=True).splitlines(), "kv").figures
+    return {(one.case.partition(";")[0], one.figure): one.value for one in found}
+
+
+@pytest.mark.etcd
+@pytest.mark.system
+def test_good_and_rejected_changes_reach_the_simulated_servers_and_each_has_a_baseline() -> None:
+    found = run_bench("--staged", "10")
+    works = [work for work, figure in found if figure == "work_ms"]
+    assert works[:3] == ["A good change to 10 sites", "Going back at the pilot", "Going back in the last stage"]
+    assert [found[work, "baseline_ms"] > 0 < found[work, "work_ms"] for work in works] == [True] * 5
+
+
+@pytest.mark.system
+def test_the_puts_of_two_installations_are_compared() -> None:
+    found = run_bench("--baseline", str(installation.command()))
+    assert len([figure for (_, figure), value in found.items() if figure == "baseline_ms" and value > 0]) == 4

@@ -98,7 +98,9 @@ def save_every_section(tmp_path):
     exports = [
         (f"{name}, export, 9 keys", "elapsed_s", seconds) for name, seconds in (("tiercast", 3.0), ("etcd", 2.0))
     ]
-    save_chain(tmp_path, file="kv-large", figures=exports)
+    save_chain(tmp_path, file="kv-large", figures=[*exports, ("relay with an etcd port", "rss_bytes", 2**26)])
+    for file in ("kv-staged", "kv-baseline"):
+        save_chain(tmp_path, file=file, figures=[("Work; Other", "work_ms", 30), ("Work; Other", "baseline_ms", 20)])
     save_chain(tmp_path, file="lines", figures=LINES)
     sends = (
         ("nats, 1 x 9", "branch_cpu_us_per_entry", 400),
@@ -147,6 +149,8 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     readme, manual = pages[0].read_text(), "".join(page.read_text() for page in pages[1:])
     assert "| 9 values of 1 B | Filled | 30 MiB | 40 MiB | 0.75 |" in manual
     assert "| Export, 9 keys | 3.00 s | 2.00 s | 1.50 |" in manual
+    assert "| Memory of a relay with an etcd port | 64.0 MiB | - | - |" in manual
+    assert "| Work | 30.0 ms | Other | 20.0 ms | 1.50 |" in manual
     assert "| Peak while that standby catches up | 50 MiB | 45 MiB |" in manual
     assert "| 9 idle programs, etcd store | 12.5% | 10.0% | 2.5% |" in manual
     assert "| A change everywhere: time | 4.0 s | 50.0 s | 0.08 |" in manual
