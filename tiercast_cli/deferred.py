@@ -23,11 +23,14 @@ _BY_PACKAGE = {
     "json": ("", ".decoder", ".encoder", ".scanner"),
     "msgspec.": ("inspect", "msgpack", "toml", "yaml"),
     "tiercast_core.": ("program", "role"),
+    "tiercast_core.document.changes.": ("rendering", "text_changes"),
     "tiercast_cli.console.": ("line_breaks", "polling", "rollout_wait"),
     "tiercast_cli.keys.": (
         "kv_lock", "kv_site_listing", "kv_watch", "terminal_signals", "user_command", "watchdog",
     ),
-    "tiercast_cli.keys.settings.": ("kv_readers", "kv_schemas", "kv_site_writes", "kv_stages", "site_text"),
+    "tiercast_cli.keys.settings.": (
+        "kv_readers", "kv_schema_file", "kv_schemas", "kv_site_writes", "kv_stages", "site_text",
+    ),
     "tiercast_cli.console.output.": ("application_text",),
     "tiercast.api.": (
         "applications", "artifacts", "base", "measurements", "migration", "people", "prepare", "programs", "secrets",

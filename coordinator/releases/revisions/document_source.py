@@ -36,7 +36,7 @@ from tiercast_core.document import (
 )
 from tiercast_core.document.changes import rendering, site_renames
 from tiercast_core.document.compiler import running
-from tiercast_core.document.reading import format_checks
+from tiercast_core.formats import format_checks
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it

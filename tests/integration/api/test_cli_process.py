@@ -71,6 +71,16 @@ async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, ne
     assert 0 < len(own) <= OWN_MODULES, sorted(own)
 
 
+def test_kv_apply_does_not_import_the_compiler_of_documents():
+    entry = "from tiercast_cli.start import main; main()"
+    done = subprocess.run(
+        [sys.executable, "-vc", entry, "kv", "apply", "-h"], capture_output=True, text=True, check=True
+    )
+    imported = set(re.findall(r"^import 'tiercast_core\.(.+)' #", done.stderr, re.MULTILINE))
+    assert "formats.merge" in imported
+    assert imported.isdisjoint({"document.compiler", "document.validation", "document.expansion"})
+
+
 def test_a_deferred_module_is_imported_on_first_use():
     program = """
 import sys

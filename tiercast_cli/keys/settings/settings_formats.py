@@ -14,8 +14,7 @@ import msgspec
 from tiercast.api import findings
 from tiercast_cli.console.output import findings as findings_output
 from tiercast_cli.keys.settings import line_formats, settings_keys, settings_size, spring_profiles, toml_text
-from tiercast_core.document.reading import merge
-from tiercast_core.formats import document_stream, positions
+from tiercast_core.formats import document_stream, merge, positions
 
 ENV: Final = ".env"
 _YAML_OR_JSON: Final = frozenset({".yaml", ".yml", ".json", ".jsonc"})

@@ -27,7 +27,7 @@ class LineBudget:
         self.left_out = 0
 
 
-def format_diff_block(change: text_changes.TextChange, room: LineBudget) -> str:
+def format_diff_block(change: "text_changes.TextChange", room: LineBudget) -> str:
     """Format one changed text for the terminal: a heading, followed by the indented lines of the diff."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)

@@ -17,9 +17,9 @@ from tiercast import errors
 from tiercast.api import findings
 from tiercast_core.document import applications, grants, model
 from tiercast_core.document.compiler import source
-from tiercast_core.document.reading import empty_parts, format_checks, merge, section_index
+from tiercast_core.document.reading import empty_parts, section_index
 from tiercast_core.document.reading.section_index import KEY, Files
-from tiercast_core.formats import positions, yaml_output
+from tiercast_core.formats import format_checks, merge, positions, yaml_output
 
 _Files = Sequence[tuple[str, str]]
 _MARGIN = 2

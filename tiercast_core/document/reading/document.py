@@ -19,8 +19,8 @@ from tiercast.common import decoding, limits
 from tiercast_core import names, role
 from tiercast_core.document import grants, model, rollout_settings, shape, shape_hints, validation
 from tiercast_core.document.compiler import flatten, running, site_memo, source, upgrade
-from tiercast_core.document.reading import empty_keys, merge, program_texts, repair, variable_numbers
-from tiercast_core.formats import document_stream, notation, positions, scalars
+from tiercast_core.document.reading import empty_keys, program_texts, repair, variable_numbers
+from tiercast_core.formats import document_stream, merge, notation, positions, scalars
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 

@@ -16,8 +16,7 @@ from tiercast import errors
 from tiercast.api import findings
 from tiercast.common import decoding
 from tiercast_core.document.compiler import upgrade
-from tiercast_core.document.reading import merge
-from tiercast_core.formats import document_stream, positions
+from tiercast_core.formats import document_stream, merge, positions
 
 KEY = "applications"
 Files = tuple[tuple[str, str], ...]

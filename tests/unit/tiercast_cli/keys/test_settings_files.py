@@ -14,8 +14,7 @@ from tiercast.common import key_tree
 from tiercast_cli.console.output import findings
 from tiercast_cli.keys.settings import kv_file
 from tiercast_core.document.key_schemas import checking
-from tiercast_core.document.reading import merge
-from tiercast_core.formats import document_stream
+from tiercast_core.formats import document_stream, merge
 
 STRING, INTEGER, SECRET = {"type": "string"}, {"type": "integer"}, {"type": "string", "writeOnly": True}
 

@@ -5,8 +5,8 @@ import pytest
 from tests.support import two_teams
 from tiercast.api import base
 from tiercast_core.document import reading
-from tiercast_core.document.reading import application_sections, format_checks, section_index
-from tiercast_core.formats import notation
+from tiercast_core.document.reading import application_sections, section_index
+from tiercast_core.formats import format_checks, notation
 
 DOCUMENT = """{
   "schema": "tiercast/2",

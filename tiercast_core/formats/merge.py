@@ -14,8 +14,15 @@ import msgspec
 
 from tiercast.api import findings
 from tiercast.common import limits
-from tiercast_core.document.reading import format_checks
-from tiercast_core.formats import document_stream, json_comments, json_text, positions, yaml_text, yaml_values
+from tiercast_core.formats import (
+    document_stream,
+    format_checks,
+    json_comments,
+    json_text,
+    positions,
+    yaml_text,
+    yaml_values,
+)
 
 _COMMENT_FIRST = re.compile(r"(?:\s|#.*+|---)*+/[/*]")
 _WHOLE = frozenset(("schema", "general", "roles", "structure"))
