@@ -26,6 +26,7 @@ class _Use(NamedTuple):
     program: str
     prefix: str
     versions: tuple[tuple[str, int], ...] | None
+    overridden: frozenset[str]
 
 
 async def status(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query) -> secrets.Status:
@@ -89,21 +90,21 @@ async def find(ctx: context.RequestContext, is_wanted: Callable[[str], bool]) ->
     for ack, used in reports:
         if used.state or (ack.host, ack.pid) not in with_state:  # a process can follow several folders
             versions = None if used.versions is None else tuple(used.versions.items())
-            alike[_Use(ack.program, used.prefix, versions)].add((ack.host, ack.pid))
-    processes = collections.defaultdict[tuple[str, int, str], set[_Process]](set)
+            overridden = (used.prefix + name for name, at in ack.overridden.items() if at == states.OVERRIDDEN_SECRET)
+            alike[_Use(ack.program, used.prefix, versions, frozenset(overridden))].add((ack.host, ack.pid))
+    processes = collections.defaultdict[tuple[str, int, str, bool], set[_Process]](set)
     for use, found in alike.items():
         numbers = _list_versions(use.prefix, None if use.versions is None else dict(use.versions), stored)
         for name in filter(is_wanted, numbers):
-            processes[name, numbers[name], use.program] |= found
+            processes[name, numbers[name], use.program, name in use.overridden] |= found
         await anyio.lowlevel.checkpoint()
     rows = []
-    for (name, version, program), found in sorted(processes.items())[:LISTED]:
+    for (name, version, program, is_overridden), found in sorted(processes.items())[:LISTED]:
         current = pins[name].version if name in pins else stored[name].current if name in stored else 0
         state = (
             "unknown" if not version else "removed" if not current else "current" if version == current else "outdated"
         )
         hosts = sorted({host for host, _ in found})
-        rows.append(
-            secrets.ProgramUse(name, program, version, current, state, len(found), tuple(hosts[:HOSTS]), len(hosts))
-        )
+        row = secrets.ProgramUse(name, program, version, current, state, len(found), tuple(hosts[:HOSTS]), len(hosts))
+        rows.append(msgspec.structs.replace(row, is_overridden=True) if is_overridden else row)
     return secrets.Programs(tuple(rows), len(processes) - len(rows), followers.collecting_s(ctx))

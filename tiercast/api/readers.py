@@ -17,6 +17,7 @@ STATES = (REJECTED, CALLBACK_FAILED, WAITING, FAILED, BASE, INVALID_SITE, DOWN, 
 """The states of a program, in the order in which they need attention. `Readers` describes and counts each of them."""
 
 OVERRIDDEN = 16  # keys in one report; those that have changed last come first
+OVERRIDDEN_SECRET = -1  # in place of a key's revision
 TURN_S = 600.0  # a replica that has vanished during its turn, perhaps because of the values, keeps the turn this long
 
 _Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
@@ -121,7 +122,8 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """Whether a coordinator has responded that another process goes first with that change."""
     overridden: Annotated[dict[_Name, int | None], msgspec.Meta(max_length=OVERRIDDEN)] = {}
     """The keys whose variables the program's environment already has. Each comes with the revision at which the program
-    has last seen it change, or 0. With null instead, the variable has the key's value anyway.
+    has last seen it change, or 0. With null instead, the variable has the key's value anyway. A secret whose
+    variable has another value comes with -1.
     """
 
     @property

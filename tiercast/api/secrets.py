@@ -29,6 +29,8 @@ class ProgramUse(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...]
     """The first ten of `host_count` hosts."""
     host_count: int
+    is_overridden: bool | msgspec.UnsetType = msgspec.UNSET
+    """Is true if the program does not get that version, because an inherited variable has another value."""
 
 
 class Unconfirmed(msgspec.Struct, frozen=True):

@@ -189,7 +189,7 @@ def _name_programs(console: session.Session, programs: secrets.Programs | None, 
     if programs is None:
         return
     for use in programs.uses[:NAMED_PROGRAMS]:
-        verb = "may use" if use.state == "unknown" else "uses"
+        verb = "may use" if use.state == "unknown" else "overrides" if use.is_overridden else "uses"
         console.message(f"the program {secret_wait.describe_use(use)} {verb} {use.name}")
     if rest := len(programs.uses[NAMED_PROGRAMS:]) + programs.omitted:
         console.message(f"`tiercast secret status` lists {wording.count(rest, 'further use')} by programs")
@@ -375,7 +375,13 @@ def status(prefix: str, form: str) -> int:
         console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _group_uses(uses)))
     if programs.uses:
         listed = [
-            (use.name, str(use.version or "-"), use.state, secret_wait.describe_use(use)) for use in programs.uses
+            (
+                use.name,
+                str(use.version or "-"),
+                "overridden" if use.is_overridden else use.state,
+                secret_wait.describe_use(use),
+            )
+            for use in programs.uses
         ]
         console.say_coloured([""] * bool(uses) + printing.table(("NAME", "VERSION", "STATE", "PROGRAM"), listed))
     if programs.omitted:

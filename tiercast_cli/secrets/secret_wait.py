@@ -88,8 +88,11 @@ def _conclude(console: session.Session, uses: Iterable[secrets.ProgramUse], repo
     if gone and not current:
         console.message(f"error: the new value is stored, but no program has confirmed it, and {gone} left meanwhile")
         return exits.Exit.FAILED
-    if current:
-        console.message(f"confirmed by {_list(map(describe_use, current))}")
+    if confirming := [one for one in current if not one.is_overridden]:
+        console.message(f"confirmed by {_list(map(describe_use, confirming))}")
+    for name in dict.fromkeys(one.name for one in current if one.is_overridden):
+        programs = _list(describe_use(one) for one in current if one.is_overridden and one.name == name)
+        console.message(f"warning: no effect on {programs}, where a variable overrides {name}")
     if gone:
         console.message(f"warning: not awaited, because they no longer report the secret: {gone}")
     return exits.Exit.OK

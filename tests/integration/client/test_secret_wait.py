@@ -88,3 +88,19 @@ def test_a_program_of_kv_exec_stays_listed_until_it_is_ready(system):
             await_status(system, "web/", ["unknown"])
         finally:
             process.terminate()
+
+
+def test_a_program_whose_inherited_variable_overrides_the_secret_is_listed_so(system):
+    def read():
+        uses = system.request(base.Verb.SECRET_STATUS, secrets.Query(prefix="mail/"))["programs"]["uses"]
+        return [(one["version"], one.get("is_overridden")) for one in uses]
+
+    store(system, "mail/password", "first")
+    command = [installation.command(), "kv", "exec", "mail/", "--secrets", "mail/", "--restart", "--", "sleep", "600"]
+    with subprocess.Popen(command, env=environment(system) | {"MAIL_PASSWORD": "inherited"}) as process:
+        try:
+            conditions.until(lambda: read() == [(1, True)], read)
+            done = put_and_wait(system, "mail/password", "first")
+            assert (done.returncode, "no effect on sleep" in done.stderr) == (0, True), done
+        finally:
+            process.terminate()

@@ -292,7 +292,7 @@ class Runner:
         if known is None or known.converted is not latest:
             if known is None or known.converted.settings != latest.settings:
                 warn_of_overrides(self._console, latest.settings)
-            self._overrides.update(latest.snapshot.keys, latest.snapshot.revision)
+            self._overrides.update(latest.snapshot.keys, latest.snapshot.revision, latest.snapshot.secrets.texts)
             self._settings.reporter.overridden = self._overrides.found
             delay_s = random.uniform(0.0, self._options.spread_s)  # noqa: S311 no secret depends on it
             self._latest, rejection = self._values.build(latest), self._turns.rejection if self._turns else ""

@@ -164,6 +164,8 @@ class Found(NamedTuple):
         failures = host.failures if host else ()
         # The first report after the grant of a turn can still say why the replica has waited for it.
         is_granted = ack.turn is not None and ack.turn.phase == "holding" and ack.turn.ready_s is not None
+        # Whoever may list the readers of a folder need not have the right to know the names of their secrets.
+        overridden = tuple(one for one in ack.overridden.items() if one[1] != readers.OVERRIDDEN_SECRET)
         return readers.Reader(
             prefix=ack.prefix, host=ack.host, program=ack.program, pid=ack.pid, state=self.state, revision=ack.revision,
             rejected=ack.rejected, reason=ack.reason, age_s=round(now - self.entry.reported_at, 1), role=ack.role,
@@ -173,7 +175,7 @@ class Found(NamedTuple):
             failed_ago_s=_ages((one.at for one in failures), now), failure_causes=tuple(one.cause for one in failures),
             replaced_ago_s=_ages(host.replacements, now) if host else (),
             awaits_turn=ack.awaits_turn, ready_timeout_s=ack.ready_timeout_s,
-            overridden=tuple(ack.overridden.items()) or msgspec.UNSET,
+            overridden=overridden or msgspec.UNSET,
         )  # fmt: skip
 
 

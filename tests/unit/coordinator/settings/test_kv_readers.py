@@ -4,6 +4,7 @@ import anyio
 import pytest
 
 from coordinator.keys import followers
+from coordinator.settings import secret_programs
 from coordinator.status.problems import tracking
 from tests.support import mic_world, people_world
 from tiercast.api import base, kv, readers, views
@@ -34,9 +35,9 @@ class System:
     async def states(self, prefix="shop/"):
         return {one["host"]: one["state"] for one in (await self.listing(prefix))["readers"]}
 
-    async def token(self, name, scope):
+    async def token(self, name, *scopes):
         await self.world.add(self.mic, name)
-        return await self.world.new_token(self.mic, name, scopes=(scope,))
+        return await self.world.new_token(self.mic, name, scopes=scopes)
 
     async def own(self, prefix):
         guard = kv.FolderGuard(prefix=prefix, revision=await self.put("unrelated"), count=0)
@@ -334,3 +335,13 @@ async def test_a_problem_stays_open_over_a_failover_until_its_programs_must_have
         assert await system.problems() == {key: before[key] for key in ("settings/shop/", "settings/loop/")}
         system.skip(reader_table.RESTART_S)
         assert await system.problems() == {}
+
+
+async def test_an_overridden_secret_is_listed_with_the_secrets_and_not_with_the_readers(system):
+    token, revision = await system.token("shop", "kv:shop/:r", "reveal:db/"), await system.put("shop/a")
+    used = readers.SecretsInUse(prefix="db/", state="1", versions={"password": 1})
+    await system.ack("a", token, revision=revision, secrets=used)
+    await system.ack("b", token, revision=revision, secrets=used, overridden={"password": readers.OVERRIDDEN_SECRET})
+    uses = (await secret_programs.find(system.mic.ctx, bool)).uses
+    assert [(one.hosts, bool(one.is_overridden)) for one in uses] == [(("a",), False), (("b",), True)]
+    assert ["overridden" in one for one in (await system.listing())["readers"]] == [False, False]

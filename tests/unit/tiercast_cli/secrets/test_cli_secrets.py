@@ -159,6 +159,13 @@ def test_a_wait_fails_with_the_name_of_a_process_that_has_not_confirmed(cli, sta
     assert (done.exit, "shop on web2" in done.stderr) == (code, True)
 
 
+def test_a_program_whose_variable_overrides_the_secret_is_named_and_confirms_nothing(cli):
+    use = secrets.ProgramUse("db/b001", "shop", 2, 2, "current", 1, ("web1",), 1, is_overridden=True)
+    done, _ = wait_through(cli, [secrets.Programs((use,))])
+    assert (done.exit, "confirmed by" in done.stderr) == (0, False)
+    assert "warning: no effect on shop on web1, where a variable overrides db/b001" in done.stderr
+
+
 @pytest.mark.parametrize("has_confirmed", [True, False])
 def test_a_wait_names_the_programs_that_it_cannot_await_and_fails_if_all_have_left(cli, has_confirmed):
     old = secrets.ProgramUse("db/b001", "report", 0, 2, "unknown", 1, ("web3",), 1)

@@ -36,3 +36,12 @@ def test_only_a_write_of_the_overridden_key_is_not_confirmed():
     left = reader_text.discount_overrides(state, 5, "/kv/s/")[0]
     assert reader_text.summarise(left, 5) == "0 of 1 reporting program uses revision 5"
     assert [count(9, "/kv/s/"), count(0, "/kv/s/"), count(9, "/kv/s/b")] == [(1, [])] * 3
+
+
+def test_a_secret_is_reported_while_its_variable_has_another_value():
+    found = overrides.Overrides(settings_variables.choose_names("s/"), {"S_PASSWORD": "old"})
+    states = []
+    for password in ("old", "new"):
+        found.update({"password": "none", "port": "1"}, 5, {"password": password, "token": "t"})
+        states.append(found.found)
+    assert states == [{}, {"password": readers.OVERRIDDEN_SECRET}]
