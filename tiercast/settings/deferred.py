@@ -37,7 +37,7 @@ class DeferredSettings(live.Settings[_M]):
         self._earlier_revision = 0
         self.ready_timeout_s = 0.0
         """How long the program may take to become ready with new settings, if that is limited."""
-        self.news = threading.Event()
+        self.wakeup = threading.Event()
         """Set when `latest` has changed. The owner clears it."""
 
     @property
@@ -127,7 +127,7 @@ class DeferredSettings(live.Settings[_M]):
 
     def _replace_state(self, new: live.Converted[_M], *, clears_error: bool = False) -> None:
         super()._replace_state(new, clears_error=clears_error)
-        self.news.set()
+        self.wakeup.set()
 
     def _on_valid(self, new: live.Converted[_M]) -> None:
         pass

@@ -74,7 +74,7 @@ class Runner:
         self._has_ended = False
         self._turns = turns
         if turns is not None:
-            turns.attach(self._fallback, settings.reporter, settings.news)
+            turns.attach(self._fallback, settings.reporter, settings.wakeup)
         settings.ready_timeout_s = options.stop_delay_s + (options.ready_timeout_s if options.ready else UNCHECKED_S)
         self._is_advertised: bool | None = None
         self.has_failed = False
@@ -98,7 +98,7 @@ class Runner:
 
     def _run_once(self) -> int | None:
         """Return None if the program must be started again."""
-        self._settings.news.clear()
+        self._settings.wakeup.clear()
         self._take_latest()
         values = self._fallback.start(time.monotonic())
         self._report()
@@ -157,8 +157,8 @@ class Runner:
     def _pause(self) -> None:
         """Wait for the next look at the program. New values, their settling and a turn end the wait early."""
         settling_s = self._fallback.restart_at - time.monotonic()
-        self._settings.news.wait(min(settling_s, _POLL_S) if settling_s > 0 else _POLL_S)
-        self._settings.news.clear()
+        self._settings.wakeup.wait(min(settling_s, _POLL_S) if settling_s > 0 else _POLL_S)
+        self._settings.wakeup.clear()
 
     def _startup_s(self) -> float:
         """Return the time until the first check. Without a check, the program is ready then."""

@@ -54,7 +54,7 @@ class Turns(Generic[settings_turns.V]):
         self._lock = threading.Lock()
         self._taker: settings_turns.TurnTaker[settings_turns.V] | None = None
         self._reporter: reports.Reporter | None = None
-        self._news = threading.Event()
+        self._wakeup = threading.Event()
         self._summary: object = None
         self._announced = ""
 
@@ -69,10 +69,13 @@ class Turns(Generic[settings_turns.V]):
             return self._taker.rejection if self._taker else ""
 
     def attach(
-        self, fallback: settings_fallback.Fallback[settings_turns.V], reporter: reports.Reporter, news: threading.Event
+        self,
+        fallback: settings_fallback.Fallback[settings_turns.V],
+        reporter: reports.Reporter,
+        wakeup: threading.Event,
     ) -> None:
-        """`news` is set when a turn has been granted."""
-        reporter.needs_response, self._news = True, news
+        """`wakeup` is set when a turn has been granted."""
+        reporter.needs_response, self._wakeup = True, wakeup
         self._taker, self._reporter = settings_turns.TurnTaker(fallback, self.name, self._command), reporter
 
     def observe(self, *, is_serving: bool, is_due: bool = False, is_down: bool = False) -> bool:
@@ -121,7 +124,7 @@ class Turns(Generic[settings_turns.V]):
             if self._taker is not None:
                 self._taker.on_decision(turn, acked.turn or readers.TurnDecision())
         if acked.turn and acked.turn.is_granted:
-            self._news.set()
+            self._wakeup.set()
         return acked.next_s
 
 
