@@ -28,6 +28,7 @@ COMMAND = """if True:
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     program_runs.STARTUP_S = program_runs.CHECK_PAUSE_S = settings_fallback.SETTLE_S = settings_fallback.MARGIN_S = 0.05
     program_runs.RECHECK_S = 0.05
+    program_runs._POLL_S = float(os.environ.get("POLL_S", program_runs._POLL_S))
     program_runs.random.uniform = max
     limits.PROBATION_S = float(os.environ.get("PROBATION_S", 3600))
     reports.EXIT_S, sources.SECRETS_S = 60, 0.1
@@ -369,6 +370,15 @@ def test_with_the_scope_main_a_worker_finishes_its_job(till, script):
     assert read_lines(process, 2) == ["job 0", "two"]
     process.terminate()
     assert read_lines(process, 2) == ["job 0", ""]
+
+
+def test_new_values_restart_the_program_without_polling(till):
+    till.put("good")
+    process = till.start(POLL_S="3600")
+    till.stack.callback(process.kill)
+    assert read_lines(process, 1) == ["good"]
+    till.put("good-2")
+    assert read_lines(process, 1) == ["good-2"]
 
 
 def test_a_program_is_killed_after_its_stop_timeout(till):

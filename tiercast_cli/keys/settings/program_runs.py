@@ -124,9 +124,10 @@ class Runner:
 
     def _supervise(self, command: user_command.UserCommand, received: list[int]) -> settings_fallback.Step | None:
         """Wait until a step is due, or return None when the program has exited."""
-        has_warned = False
+        has_warned, wake_at = False, math.inf
         while True:
-            self._pause()
+            self._pause(wake_at)
+            wake_at = math.inf
             command.reap()
             if time.monotonic() >= self._check_at and not _must_end(received):
                 self._check_readiness(command)
@@ -148,16 +149,16 @@ class Runner:
             self._report()
             if step is not None:
                 return step
+            wake_at = self._fallback.restart_at if self._fallback.restart_at > now else math.inf
             self._advertise(is_ready=self._fallback.is_ready and not self._misses)
             is_late = not self._fallback.is_ready and now >= self._started_at + self._fallback.ready_timeout_s
             if is_late and not has_warned:
                 self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
                 has_warned = True
 
-    def _pause(self) -> None:
-        """Wait for the next look at the program. New values, their settling and a turn end the wait early."""
-        settling_s = self._fallback.restart_at - time.monotonic()
-        self._settings.wakeup.wait(min(settling_s, _POLL_S) if settling_s > 0 else _POLL_S)
+    def _pause(self, wake_at: float) -> None:
+        """Wait for the next poll, or until `wake_at` if that is sooner. New values and a turn end the wait early."""
+        self._settings.wakeup.wait(min(max(0.0, wake_at - time.monotonic()), _POLL_S))
         self._settings.wakeup.clear()
 
     def _startup_s(self) -> float:
