@@ -40,7 +40,7 @@ def _answer_live_process(ctx: context.RequestContext, account: str, ack: readers
     queues.by_change = {revision: own for revision, own in queues.by_change.items() if revision in running}
     if ack.staged not in running:
         return msgspec.structs.replace(acked, turn=readers.TurnDecision(is_granted=True))
-    if (entry := table.get(key)) is None or entry.ack is not ack or ack.closed:  # the report is dropped or delayed
+    if (entry := table.get(key)) is None or entry.ack.number != ack.number or ack.closed:  # dropped or delayed
         return acked
     own, program = queues.by_change.setdefault(ack.staged, {}), (account, ack.prefix, ack.program)
     if program not in own:
@@ -49,22 +49,22 @@ def _answer_live_process(ctx: context.RequestContext, account: str, ack: readers
     if decision is None:
         return acked
     if decision.is_rejected:
-        entry.ack = msgspec.structs.replace(ack, rejected=ack.staged, reason=decision.reason)
+        entry.ack = msgspec.structs.replace(entry.ack, rejected=ack.staged, reason=decision.reason)
     else:
         entry.ack = msgspec.structs.replace(
-            ack, staged=0 if decision.is_granted else ack.staged, postponed=decision.reason
+            entry.ack, staged=0 if decision.is_granted else ack.staged, postponed=decision.reason
         )
     return msgspec.structs.replace(acked, turn=decision)
 
 
-def find_crashed(ctx: context.RequestContext, folder: str) -> set[bytes]:
-    """Return the digests of the programs whose first process has crashed with the running change of a folder."""
+def find_ended(ctx: context.RequestContext, folder: str) -> set[bytes]:
+    """Return the digests of the programs whose first process has ended with the running change of a folder."""
     table, queues, now = ctx.component(followers.Reports).table, ctx.component(_Queues), ctx.clock.monotonic()
     return {
         observations.digest("", account, program)
         for one in _list_written(ctx, folder)
         for (account, _, program), queue in queues.by_change.get(one.change.revision, {}).items()
-        if queue.has_crashed(table, now)
+        if queue.has_lost_first(table, now)
     }
 
 

@@ -36,9 +36,11 @@ CORRECTIONS: tuple[Correction, ...] = (
 )
 REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5", "outdated_servers")
 """The fields that responses no longer have. None of them was stored."""
+_DURATION = r"str (pattern ^(?:[0-9]{1,9}(?:\.[0-9]{1,6})?(?:ms|s|m|h|d))+$(?!\n))"
 CHANGED_DEFAULTS = {
     ".etcd_scopes: bool, default false": ".etcd_scopes: bool, default true",
     ".settings_turns: bool, default false": ".settings_turns: bool or null, default null",
+    f'.start_timeout: {_DURATION}, default "5m"': f".start_timeout: {_DURATION}, left out where unset",
     '.value: str, default ""': ".value: str or null, default null",
     ".folder: object, required": ".folder: object, left out where unset",
     ".writes[].revision: int, required": ".writes[].revision: int, left out where unset",

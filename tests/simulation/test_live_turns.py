@@ -113,17 +113,17 @@ def test_the_successor_of_a_failed_process_starts_with_the_previous_values():
     service = Service(lifetime_s=1).run(4)
     successor = service.processes[-1]
     assert (successor.pid, service.run(9).processes[-1].revision, service.rejection) == (4, OLD, "")
-    assert ("twice" in service.run(3).rejection, successor.revision) == (True, NEW)
+    assert (", as had h (pid " in service.run(3).rejection, successor.revision) == (True, NEW)
 
 
-@pytest.mark.parametrize(("last_report", "has_crashed"), [(None, True), ("KeyError", True), ("", False)])
-def test_the_crash_of_the_only_process_is_known_although_nobody_asks_for_a_turn(last_report, has_crashed):
+@pytest.mark.parametrize("last_report", [None, "KeyError", ""])
+def test_the_end_of_the_only_process_is_known_although_nobody_asks_for_a_turn(last_report):
     service = Service(1, restart_s=math.inf).run(5)
-    assert not service.queue.has_crashed(service.table, service.now)
+    assert not service.queue.has_lost_first(service.table, service.now)
     if last_report is not None:
         service.report(service.first, closed=True, callback_error=last_report)
     service.end(service.first)
-    assert service.queue.has_crashed(service.table, service.now) == has_crashed
+    assert service.queue.has_lost_first(service.table, service.now)
 
 
 def test_a_new_leader_finds_the_first_process():

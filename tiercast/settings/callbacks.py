@@ -1,7 +1,9 @@
 """Calls a program's `on_change`, and tells when and how the call has ended, even if an event loop runs it later."""
 
 import logging
+import math
 import queue
+import time
 from collections.abc import Callable
 from concurrent import futures
 from typing import NamedTuple, TypeVar
@@ -9,6 +11,7 @@ from typing import NamedTuple, TypeVar
 from tiercast.connection.portable import threads
 
 PATIENCE_S = 5.0  # for which later changes wait for a call
+HANG_S = 240.0  # after which a call is left behind; a stage waits longer before it takes its change back
 
 _M = TypeVar("_M")
 _LOG = logging.getLogger("tiercast")
@@ -22,6 +25,7 @@ class Pending(NamedTuple):
 
 Outcome = str | Pending
 """The type of a call's exception, whose message may quote a secret. It is empty after a success."""
+_Calls = queue.Queue[tuple[futures.Future[Outcome], Callable[[], Outcome]] | None]
 
 
 def call(on_change: Callable[[_M], object], settings: _M, prefix: str) -> Outcome:
@@ -48,33 +52,50 @@ class Caller:
     """
 
     def __init__(self) -> None:
-        self._calls = queue.Queue[tuple[futures.Future[Outcome], Callable[[], Outcome]] | None]()
+        self._calls: _Calls | None = None
         self._last = futures.Future[Outcome]()
         self._last.cancel()
-        self._has_thread = False
+        self._work: Callable[[], Outcome] = str
+        self._began_at = math.inf
+
+    @property
+    def is_hanging(self) -> bool:
+        return time.monotonic() - self._began_at >= HANG_S
 
     def call(self, work: Callable[[], Outcome]) -> Outcome:
-        self._has_thread = self._has_thread or threads.start_optional("on_change", self._run, takes_signals=True)
-        if not self._has_thread:
-            return work()
-        earlier, self._last = self._last, futures.Future()
-        is_idle = earlier.done()
-        earlier.cancel()
+        is_idle, self._work = self._last.done(), work
+        self._last.cancel()
+        if self._calls is None or self.is_hanging:
+            self.close()
+            calls, is_idle = _Calls(), True
+            if not threads.start_optional("on_change", lambda: self._run(calls), takes_signals=True):
+                return work()
+            self._calls = calls
+        self._last = futures.Future()
         self._calls.put((self._last, work))
         futures.wait([self._last], PATIENCE_S if is_idle else 0)
         return self._last.result() if self._last.done() else Pending(self._last)
 
     def close(self) -> None:
+        calls, self._calls, self._began_at = self._calls, None, math.inf
         self._last.cancel()
-        self._calls.put(None)
+        if calls is not None:
+            calls.put(None)
 
-    def _run(self) -> None:
-        for future, work in iter(self._calls.get, None):
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(work())
-                except SystemExit:  # it would end only this thread
-                    future.set_result("SystemExit")
+    def _run(self, calls: _Calls) -> None:
+        for future, work in iter(calls.get, None):
+            if not future.set_running_or_notify_cancel():
+                continue
+            self._began_at = time.monotonic()
+            try:
+                outcome = work()
+            except SystemExit:  # it would end only this thread
+                outcome = "SystemExit"
+            if (current := self._calls) is calls:
+                self._began_at = math.inf
+            elif current is not None:  # the call that was left behind may just have applied older settings
+                current.put((futures.Future(), self._work))
+            future.set_result(outcome)
 
 
 def when_ended(outcome: Outcome, action: Callable[[str], None]) -> None:

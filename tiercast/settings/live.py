@@ -439,7 +439,8 @@ class Settings(closable.Closable, Generic[_M]):
         status, failure = in_use if rejection is None else rejection.add_to(in_use), self._callback_error
         call = (process := self._process.get()).last_call
         is_busy = isinstance(call, callbacks.Pending) and not call.future.done()  # it would block the others' turns
-        staged, has_waited = (0, False) if is_busy else process.turn.request
+        is_left_behind = process.caller is not None and process.caller.is_hanging
+        staged, has_waited = (0, False) if is_busy and not is_left_behind else process.turn.request
         return status._replace(callback_error=failure or status.callback_error, staged=staged, has_waited=has_waited)
 
     def _convert(self, snapshot: sources.Snapshot) -> _M:

@@ -59,8 +59,8 @@ class Observation(NamedTuple):
     """The enabled roles of the servers, by the names of the server and the role."""
     collecting_s: float = 0.0
     """For how long a server may still list further programs, because it or the coordinator has just started."""
-    crashed: Collection[bytes] = ()
-    """The clients of the coordinator whose process has crashed when it tried the change."""
+    ended_clients: Collection[bytes] = ()
+    """The clients of the coordinator whose first process has ended with the change."""
 
     def role_of(self, one: readers.Reader) -> Role:
         return self.roles.get((one.server, one.role)) or Role(one.role)

@@ -350,7 +350,8 @@ class StageEvaluator:
         """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
         proven = {one.site for one, status in statuses.items() if status is Status.PASSED}
         awaited = {one: own for one, own in statuses.items() if self._must_wait(one, own, proven, is_late=is_late)}
-        awaited |= {one: own for one, own in statuses.items() if own is Status.MISSING and one.digest in seen.crashed}
+        ended = (one for one, own in statuses.items() if own is Status.MISSING and one.digest in seen.ended_clients)
+        awaited |= dict.fromkeys(ended, Status.MISSING)  # no pilot has tried the change for such a program
         if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Status.SUSPECT}:
             self._suspects = set(awaited)
         return {one: own for one, own in awaited.items() if self._suspects is None or one in self._suspects}

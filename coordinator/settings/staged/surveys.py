@@ -67,7 +67,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
             if one.enabled
         },
         collecting_s=max(summary.collecting_s, server_readers.ROUND_S * is_reconnecting),
-        crashed=client_turns.find_crashed(ctx, question.folder) if question.includes_clients else (),
+        ended_clients=client_turns.find_ended(ctx, question.folder) if question.includes_clients else (),
     )
 
 

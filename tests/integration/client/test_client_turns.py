@@ -150,6 +150,37 @@ def test_a_change_that_goes_back_never_reaches_the_waiting_processes(folder):
     assert [one.mode for one in seen] == ["new", "old"]
 
 
+def test_a_process_gets_its_turn_although_it_reads_none_of_the_secrets_that_its_token_reveals(folder):
+    scopes = f"kv:{folder.prefix}:r", f"reveal:{folder.prefix}"
+    client = folder.system.client(folder.system.new_token(folder.prefix[:-1], scopes=scopes))
+    with client.settings(folder.prefix, Shop) as settings:
+        folder.await_readers(current=1)
+        folder.stage(mode="new")
+        conditions.until(lambda: settings.current.mode == "new", "the process takes the change")
+        folder.abort()
+
+
+def test_a_callback_that_hangs_for_long_is_left_behind_and_repeated_when_it_returns(folder, monkeypatch):
+    def use(shop):
+        if shop.mode == "hangs":
+            release.wait()
+        seen.append(shop.mode)
+
+    seen, release = [], threading.Event()
+    monkeypatch.setattr(callbacks, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(callbacks, "HANG_S", 0.0)
+    with contextlib.ExitStack() as stack:
+        stack.callback(release.set)
+        settings = stack.enter_context(folder.system.client().settings(folder.prefix, Shop, on_change=use))
+        folder.client.put(f"{folder.prefix}mode", "hangs")
+        conditions.until(lambda: getattr(settings._process.get().caller, "is_hanging", False), "the callback hangs")
+        folder.client.put(f"{folder.prefix}mode", "good")
+        conditions.until(lambda: seen, "another thread makes the next call")
+        folder.await_readers(current=1)
+        release.set()
+        conditions.until(lambda: seen == ["good", "hangs", "good"], lambda: f"the last call is repeated: {seen}")
+
+
 def test_a_process_whose_callback_hangs_goes_back_too(folder, monkeypatch):
     def use(shop):
         seen.append(shop.mode)
@@ -199,10 +230,11 @@ def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
         folder.system.world.clock.now += 0.1
         launch(first)
         conditions.until(lambda: (tmp_path / "used").read_text().count(f"{first} old") == 2, "its successor starts")
+        folder.await_readers(current=0, queued=3)
         assert folder.change.state == staged_changes.RUNNING
         folder.pass_stage_time()
         conditions.until(lambda: folder.change.state == staged_changes.WENT_BACK, "the change goes back")
-        assert "has ended with these values twice" in folder.change.reason
+        assert "has ended with these values, as had " in folder.change.reason
         assert [processes[name].poll() for name in "abc" if name != first] == [None, None]
     assert [line for line in (tmp_path / "used").read_text().splitlines() if "fatal" in line] == [f"{first} fatal"] * 2
 

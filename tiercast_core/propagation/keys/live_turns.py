@@ -44,13 +44,11 @@ class _First:
     ended_at: float = math.inf
     """When its end was noticed. A process that has only lost its connection can report again."""
     exception: str = ""
-    has_crashed: bool = False
 
     def update(self, entry: reader_table.Entry | None, revision: int, now: float) -> None:
         if entry is None or not _is_alive(entry, now):
             self.ended_at = min(self.ended_at, now)
             self.exception = entry.ack.callback_error if entry and entry.ack.closed else ""
-            self.has_crashed = bool(self.exception) or (entry is not None and not entry.ack.closed)
             return
         is_observed = entry.connection is not None and not entry.connection.has_ended
         self.ended_at, self.alive_at = math.inf, now if is_observed else entry.reported_at
@@ -95,17 +93,15 @@ class Queue:
             return self.decide(table, key, now, is_collecting=is_collecting)
         if len(failed) == 1 and now < last.ended_at + SUCCESSOR_S:
             return _wait(f"the restart of {last.name}, which has ended with these values")
-        how = "twice" if len(failed) > 1 else "and has not been restarted"
+        how = f", as had {failed[0].name}" if len(failed) > 1 else " and has not been restarted"
         how += ", or has not confirmed them" if last.name == _UNKNOWN_FIRST else ""
         cause = f" ({last.exception})" if last.exception else ""
-        reason = f"{last.name} has ended with these values {how}{cause}"
+        reason = f"{last.name} has ended with these values{how}{cause}"
         return readers.TurnDecision(is_rejected=True, reason=reason)
 
-    def has_crashed(self, table: reader_table.Table, now: float) -> bool:
-        """Return whether the first process was killed or has raised an exception, and has no successor."""
-        if self._is_proven or not self._firsts:
-            return False
-        return self._has_failed(last := self._update(table, now)) and last.has_crashed
+    def has_lost_first(self, table: reader_table.Table, now: float) -> bool:
+        """Return whether the first process has failed and has no successor, even if no other process is left to ask."""
+        return not self._is_proven and bool(self._firsts) and self._has_failed(self._update(table, now))
 
     def _update(self, table: reader_table.Table, now: float) -> _First:
         """Return the last of the processes that have gone first."""

@@ -112,10 +112,10 @@ def test_a_role_without_a_report_has_until_the_deadline():
     assert [stage.at(now) for now in (0, 309, 310)] == [WAIT, WAIT, TIME_OUT]
 
 
-def test_a_client_that_has_crashed_takes_the_change_back_although_another_program_has_passed():
-    other, crashed = changed(POD, program="other"), {observations.digest("", "shop", "shop")}
+def test_a_client_that_has_ended_on_its_turn_takes_the_change_back_although_another_program_has_passed():
+    other, ended = changed(POD, program="other"), {observations.digest("", "shop", "shop")}
     stage = Stage(POD, other, is_last=True)
-    assert [stage.at(now, other, crashed=crashed) for now in (0, 29, 30)] == [WAIT, WAIT, FAIL]
+    assert [stage.at(now, other, ended_clients=ended) for now in (0, 29, 30)] == [WAIT, WAIT, FAIL]
 
 
 def test_a_process_without_a_connection_passes_with_its_next_report():
