@@ -31,7 +31,7 @@ from tests.simulation.linux import launcher, loop, sockets, versions
 from tests.simulation.linux.kernel import KERNEL
 from tiercast import direct
 from tiercast.connection.portable import runtimes
-from tiercast.settings import reports
+from tiercast.settings import callbacks, reports
 from tiercast_core.artifacts import worker
 from tiercast_core.hop import link, tls_transport
 from tiercast_core.hop.artifacts import artifact_cache
@@ -48,6 +48,7 @@ def install():
     # The connection that threads share polls real descriptors, so the threads that renew leases use HTTPS.
     direct.Channel.using = lambda _channel, runtime: contextlib.nullcontext(not runtimes.is_blocking(runtime))
     reports.threading = types.SimpleNamespace(Lock=_WakingLock)
+    callbacks.Caller.call = lambda _caller, work: work()
     disk_thread.Worker = _DiskWorker
     snapshot.futures = types.SimpleNamespace(ThreadPoolExecutor=lambda _threads: _InlineExecutor())
     worker.run = _run_artifact_task
