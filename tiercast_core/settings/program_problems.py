@@ -15,6 +15,7 @@ from tiercast_core.host import safe_files
 
 STATE_VARIABLE = "TIERCAST_STATE"
 _FOLDER = "files/.problems"
+_COMPARED = 16
 _REJECTION = "files/.rejection"  # outside the folder, which the program must be able to create and write
 
 
@@ -37,9 +38,11 @@ def report_rejection(state: pathlib.Path, problem: str) -> None:
 
 
 def read(state: pathlib.Path) -> str:
-    """Return the first line of one of the current problems, or an empty string."""
-    if own := read_several(state, 1):
-        return own[0]
+    """Return the first line of one of the current problems, or an empty string. A bare rejection comes last, because
+    `kv render` also reports its cause.
+    """
+    if own := read_several(state, _COMPARED):
+        return min(own, key=lambda line: (" rejects revision " in line, line))
     with contextlib.suppress(OSError):
         return _first_line(safe_files.read(state / _REJECTION, state, limits.DETAIL_CHARACTERS))
     return ""

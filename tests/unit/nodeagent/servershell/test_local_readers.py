@@ -87,6 +87,13 @@ async def test_the_problem_of_a_client_without_reports_is_a_rejection_of_unchang
         assert await states(agent) == {"till": expected}
 
 
+@pytest.mark.parametrize("reporters", ["ab", "ba"])
+def test_a_role_shows_the_cause_of_a_rejection_whatever_the_order_of_the_files(tmp_path, reporters):
+    program_problems.report(tmp_path, reporters[0], "a.conf rejects revision 7 of the settings in /kv/flags/")
+    program_problems.report(tmp_path, reporters[1], "the reload has failed")
+    assert program_problems.read(tmp_path) == "the reload has failed"
+
+
 async def test_a_program_waits_only_after_a_change_of_its_own_folder(agent):
     await agent.publish(discount=0)
     report(agent, keys=2)
