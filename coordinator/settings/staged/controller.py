@@ -19,6 +19,7 @@ from coordinator.settings import server_readers
 from coordinator.settings.staged import steps, surveys
 from tiercast import errors
 from tiercast.api import staged_changes
+from tiercast.common import backoff
 from tiercast_core.document import upward_keys
 from tiercast_core.host import logs
 
@@ -159,6 +160,7 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
     if run.evaluator and (hundreds := _count_connected(ctx, run) // 100):
         with run.waiting():  # most rejections come at once, and would have to wait for the whole round
             await anyio.sleep(hundreds * HEAD_START_S)
+    pauses_s = backoff.delays_s(LEAST_PAUSE_S, POLL_S)  # a client answers soon after the first round
     while not run.is_outdated:
         requested_at = ctx.clock.monotonic()
         with _logging_errors(run):
@@ -168,7 +170,7 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
                 verdict = verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message)
                 await _conclude(ctx, run, verdict)
         with run.waiting():
-            await anyio.sleep(_find_pause_s(ctx, run, requested_at))
+            await anyio.sleep(_find_pause_s(ctx, run, requested_at, next(pauses_s)))
         hold_s = 0.0
 
 
@@ -179,8 +181,8 @@ def _count_connected(ctx: context.RequestContext, run: _Run) -> int:
     return sum(one is not None and one.site in sites for one in connected)
 
 
-def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float) -> float:
-    interval_s = max(POLL_S, _count_connected(ctx, run) / SERVERS_PER_S)
+def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float, pause_s: float) -> float:
+    interval_s = max(pause_s, _count_connected(ctx, run) / SERVERS_PER_S)
     due_s = (due_at := run.evaluator.due_at if run.evaluator else requested_at) - ctx.clock.monotonic()
     # A round shortly before the stage can pass would delay the round that lets it pass.
     return max(due_s, LEAST_PAUSE_S) if due_at > requested_at and due_s < 1.5 * interval_s else interval_s
