@@ -57,7 +57,7 @@ def sweep(directory: pathlib.Path) -> int:
     """
     until = time.monotonic() + GONE_S
     ended: set[observe.Process] = set()
-    while left := {*belonging(directory), *filter(_runs, ended)}:
+    while left := {*belonging(directory), *filter(_runs, ended)} or _scan_again(directory):
         if time.monotonic() > until:
             pids = " ".join(str(process.pid) for process in left)
             raise observe.UnseenError(f"could not kill the processes of {directory}: {pids}")
@@ -67,6 +67,12 @@ def sweep(directory: pathlib.Path) -> int:
         ended |= left
         time.sleep(POLL_S)
     return len(ended)
+
+
+def _scan_again(directory: pathlib.Path) -> set[observe.Process]:
+    """One scan misses a process that is born during the scan, or that is just loading another program."""
+    time.sleep(POLL_S)
+    return set(belonging(directory))
 
 
 def _runs(process: observe.Process) -> bool:

@@ -1,5 +1,6 @@
 """A coordinator with its port for direct connections, and a web role, all in one background thread."""
 
+import asyncio  # noqa: TID251 anyio does not list the transports
 import contextlib
 import pathlib
 import socket
@@ -195,10 +196,19 @@ class Peer:
         return frame
 
 
+async def _abort_closing_connections() -> None:
+    """A server that has closed a TLS connection waits for the client's end, but the event loop is about to stop."""
+    for transport in list(asyncio.get_running_loop()._transports.values()):
+        if getattr(transport.get_protocol(), "is_closing", bool)():
+            transport.abort()
+    await asyncio.sleep(0)
+
+
 @contextlib.contextmanager
 def running(folder: pathlib.Path, *, built_in: bool = False, group: bool = False) -> Iterator[System]:
     with anyio.from_thread.start_blocking_portal() as portal, contextlib.ExitStack() as stack:
         system = System(portal, folder)
+        stack.callback(portal.call, _abort_closing_connections)
         if built_in or group:
             store = system.use_group() if group else system.use_built_in_store()
             stack.enter_context(portal.wrap_async_context_manager(store))

@@ -70,7 +70,7 @@ def exported(text):
 
 @pytest.fixture
 def user():
-    with tempfile.TemporaryDirectory() as root:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
         one = User(pathlib.Path(root))
         try:
             yield one
