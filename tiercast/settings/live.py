@@ -292,7 +292,7 @@ class Settings(closable.Closable, Generic[_M]):
 
     def _follow(self, process: _Process) -> None:
         """After an outage, all keys are read again, so that `error` is cleared even if no key has changed."""
-        is_resuming, process.caller = False, self._on_change and callbacks.Caller()
+        is_resuming, process.caller = False, None if self._on_change is None else callbacks.Caller()
         while self._is_running and not process.owner.is_inherited:  # the threads of gevent survive a fork
             try:
                 pause_s = transport.PAUSE_S
