@@ -215,14 +215,15 @@ class Settings(closable.Closable, Generic[_M]):
         """Follow the keys in a child that may never read `current`, because it is idle or waits for its callback."""
 
         def resume() -> None:
-            if self._on_change or not threads.may_use_greenlets():
+            if calls_back or not threads.may_use_greenlets():
                 self._read_state()
                 while self._is_running and threads.may_use_greenlets():
                     time.sleep(RETRY_S)
 
-        if self._is_running and (self._on_change or not threads.may_use_greenlets()):
-            delay_s = 0.0 if self._on_change and not threads.may_use_greenlets() else WORKER_S
-            threads.start_after_patch("settings", resume, delay_s, takes_signals=self._on_change is not None)
+        calls_back = self._on_change is not None
+        if self._is_running and (calls_back or not threads.may_use_greenlets()):
+            delay_s = 0.0 if calls_back and not threads.may_use_greenlets() else WORKER_S
+            threads.start_after_patch("settings", resume, delay_s, takes_signals=calls_back)
 
     def _read_state(self) -> Converted[_M]:
         """Return the state. In a process without the thread, such as a new child, first bring the state up to date."""
@@ -402,7 +403,8 @@ class Settings(closable.Closable, Generic[_M]):
 
     def _replace_state(self, new: Converted[_M], *, clears_error: bool = False) -> None:
         old, self._state, self.error = self._state, new, None if clears_error else self.error
-        changed = old.snapshot.texts.items() ^ new.snapshot.texts.items() if old and self._on_change else ()
+        calls_back = self._on_change is not None
+        changed = old.snapshot.texts.items() ^ new.snapshot.texts.items() if old and calls_back else ()
         process = self._process.get()
         is_retyped = any(key_names.is_type_marker(name) for name, _ in changed) and old and old.settings != new.settings
         if self._on_change is not None and (is_retyped or any(self._converter.uses(name) for name, _ in changed)):

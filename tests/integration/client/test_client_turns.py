@@ -208,6 +208,43 @@ def test_a_process_whose_callback_hangs_goes_back_too(folder, monkeypatch):
         assert (seen, healthy.current.mode) == (["hangs", "other"], "other")
 
 
+def test_a_process_whose_callback_is_busy_leaves_the_first_turn_to_another(folder, monkeypatch):
+    release = threading.Event()
+    monkeypatch.setattr(callbacks, "PATIENCE_S", 0.05)
+    monkeypatch.setattr("coordinator.keyspace.stages.starts.SETTLE_S", 0.0)
+    with contextlib.ExitStack() as stack:
+        stack.callback(release.set)
+        busy = folder.system.client().settings(folder.prefix, Shop, on_change=lambda _: release.wait())
+        stack.enter_context(busy)
+        folder.client.put(f"{folder.prefix}banner", "first")
+        conditions.until(lambda: busy._process.get().last_call, "the callback has begun, and does not return")
+        folder.stage(mode="new")
+        conditions.until(lambda: folder.change.is_written, "the change reaches the folder")
+        folder.client.put(f"{folder.prefix}banner", "second")
+        conditions.until(lambda: busy.current.banner == "second", "the busy process knows of the staged change")
+
+        idle = stack.enter_context(folder.system.client().settings(folder.prefix, Shop))
+        conditions.until(lambda: idle.current.mode == "new", "the idle process gets the first turn")
+        assert busy.current.mode == "old"
+        release.set()
+        folder.await_readers(current=1, queued=1)
+        folder.pass_stage_time()
+        folder.await_readers(current=2)
+        assert busy.current == Shop("new", "second", "yes")
+
+
+def test_a_callback_whose_truth_value_is_false_is_called_and_acknowledged(folder):
+    class Recorder(list):
+        def __call__(self, shop):
+            self.append(shop.mode)
+
+    seen = Recorder()
+    with folder.system.client().settings(folder.prefix, Shop, on_change=seen):
+        folder.client.put(f"{folder.prefix}mode", "new")
+        conditions.until(lambda: seen == ["new"], "the callback runs")
+        folder.await_readers(current=1)
+
+
 def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
     def launch(name):
         system = folder.system
