@@ -392,17 +392,31 @@ async def test_going_back_keeps_every_later_write(world):
     assert (problems(world), (await world.tiercast("kv", "abort", "till/")).exit) == ([], 4)
 
 
-async def test_an_abort_names_the_programs_that_have_not_gone_back(world, monkeypatch):
-    class Survey(server_readers.Survey):
-        def programs(self):
-            for site in ("b1", "b3"):
-                place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "postponed": "it is busy"}
-                yield readers.Reader(prefix="/kv/till/", program="till", pid=1, state="waiting", **place)
+class SurveyOfBusyTills(server_readers.Survey):
+    def programs(self):
+        for site in ("b1", "b3"):
+            place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "postponed": "it is busy"}
+            yield readers.Reader(prefix="/kv/till/", program="till", pid=1, state="waiting", **place)
 
+
+async def test_a_timeout_names_the_programs_that_have_not_gone_back(world, monkeypatch):
+    def pause(site, values):
+        if is_paused := site == "b1" and values.get("banner") == "Hello":
+            monkeypatch.setattr(server_readers, "Survey", SurveyOfBusyTills)
+        return is_paused
+
+    monkeypatch.setattr(verdicts, "GRACE_S", 0.0)
+    world.pauses_at = pause
+    done = await world.kv_apply(HELLO, SECTIONS, *STAGES)
+    warnings = [line for line in done.stderr.splitlines() if line.startswith("warning:")]
+    assert (done.exit, warnings) == (6, ["warning: till on b1-a may still run the withdrawn values: it is busy"])
+
+
+async def test_an_abort_names_the_programs_that_have_not_gone_back(world, monkeypatch):
     pause_at(world, "b1", banner="Hello")
     await world.start({"banner": "Hello"})
     await world.reach(1)
-    monkeypatch.setattr(server_readers, "Survey", Survey)
+    monkeypatch.setattr(server_readers, "Survey", SurveyOfBusyTills)
     done = await world.tiercast("kv", "abort", "till/")
     assert (done.exit, done.stderr) == (0, "warning: till on b1-a may still run the withdrawn values: it is busy\n")
 
