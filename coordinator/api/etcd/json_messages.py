@@ -123,7 +123,9 @@ def _normalize_value(name: str, value: object, field: Any) -> object:
 
 
 def _normalize_bytes(name: str, value: object) -> str:
-    """Return a value as base64. etcd also accepts an array of bytes, and the line breaks that many encoders insert."""
+    """Return a value as base64. etcd also accepts an array of bytes, and the line breaks that many encoders insert.
+    The padding is required, because a key that was never encoded, such as `app/leader`, would often pass without it.
+    """
     with contextlib.suppress(TypeError, ValueError):
         if isinstance(value, list):
             return base64.b64encode(bytes(value)).decode()

@@ -24,13 +24,16 @@ EXPLAINED = {
     "has further text after its JSON object": "JSON with text after the request",
 }
 """The errors for requests that only etcd accepts, with the manual's words for them."""
+LOOSE_BASE64 = "is not base64 with padding", "Base64 without padding or in the URL-safe alphabet"
+"""The same for a spelling that only some builds of etcd accept. It explains no error for another spelling."""
 
 
 class Requests:
     def __init__(self, rng):
-        self._rng = rng
+        self._rng, self.has_loose_base64 = rng, False
 
     def make(self):
+        self.has_loose_base64 = False
         path, make = self._rng.choice(
             [("kv/put", self._put), ("kv/range", self._range), ("kv/txn", self._txn)] * 3
             + [("kv/deleterange", self._delete), ("lease/grant", self._grant)]
@@ -41,7 +44,9 @@ class Requests:
         text = base64.b64encode(data).decode()
         wrapped = base64.encodebytes(data).decode()
         spellings = [text, text, wrapped, wrapped.replace("\n", "\r\n"), list(data) if len(data) < 2000 else text]
-        return self._rng.choice(spellings * 8 + [text.rstrip("="), base64.urlsafe_b64encode(data).decode()])
+        chosen = self._rng.choice(spellings * 8 + [text.rstrip("="), base64.urlsafe_b64encode(data).decode()])
+        self.has_loose_base64 |= chosen not in spellings
+        return chosen
 
     def _number(self, *choices):
         number = self._rng.choice(choices)
@@ -83,7 +88,7 @@ class Requests:
 
 def test_the_manual_lists_the_differences():
     page = (manual.DOCS / "reference" / "etcd.md").read_text()
-    assert [words for words in EXPLAINED.values() if words not in page] == []
+    assert [words for words in [*EXPLAINED.values(), LOOSE_BASE64[1]] if words not in page] == []
 
 
 async def test_what_etcd_accepts_has_the_same_answer_or_an_explanation(tmp_path, seed):
@@ -96,7 +101,8 @@ async def test_what_etcd_accepts_has_the_same_answer_or_an_explanation(tmp_path,
         for _ in range(REQUESTS):
             path, body = requests.make()
             status, answer = await etcd_json.ask(ours, path, body)
-            if status != 200 and any(re.search(pattern, answer["message"]) for pattern in EXPLAINED):
+            explained = [*EXPLAINED, LOOSE_BASE64[0]] if requests.has_loose_base64 else EXPLAINED
+            if status != 200 and any(re.search(pattern, answer["message"]) for pattern in explained):
                 continue  # etcd would get keys that the port lacks
             expected_status, expected = await etcd_json.ask(theirs, path, body)
             if expected_status != 200 and status == 200:  # a lenient spelling, such as 1.0
