@@ -298,11 +298,14 @@ class Client:
         ignore_unknown: bool = False,
         secret_cache: str | os.PathLike[str] | None = None,
         allow_empty: bool = False,
+        allow_base: bool = False,
     ) -> live.Settings[_T]:
         """The asyncio form of `tiercast.Client.settings`. `on_change` runs in the event loop, and may be `async`."""
         owner = self.blocking
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
         source = sources.Store(lambda: owner._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
+        if allow_base:
+            source.on_overrides = None
         settings = live.Settings(owner, source, converter, cache)
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings

@@ -132,6 +132,7 @@ class Client:
         ignore_unknown: bool = False,
         secret_cache: str | os.PathLike[str] | None = None,
         allow_empty: bool = False,
+        allow_base: bool = False,
     ) -> live.Settings[_M]:
         """Read a folder of keys as a dataclass, a msgspec struct or a pydantic model, and keep the result's `current`
         up to date. After an invalid change and during an outage, `current` keeps the last valid settings.
@@ -142,10 +143,12 @@ class Client:
         The secrets in the folder `secrets` fill the fields of the same names. Only the file `secret_cache` keeps them,
         unencrypted and together with the keys. With `ignore_unknown`, a model that forbids unknown fields does not get
         the keys for which it has no field. A folder without keys is invalid, except with `allow_empty` or on a
-        development server.
+        development server. Without `allow_base`, the call raises `UsageError` if this server's site has its own values.
         """
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
         source = sources.Store(lambda: self._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
+        if allow_base:
+            source.on_overrides = None
         settings = live.Settings(self, source, converter, cache)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings

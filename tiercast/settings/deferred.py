@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from tiercast.api import readers
 from tiercast.connection.portable import runtimes
-from tiercast.settings import caches, live, models, reports, sources
+from tiercast.settings import base_reads, caches, live, models, reports, sources
 
 _M = TypeVar("_M")
 
@@ -21,7 +21,7 @@ class DeferredSettings(live.Settings[_M]):
     """
 
     _TAKES_TURNS = False  # the supervisor takes them for its restarts
-    _ALLOW_EMPTY = "--allow-empty"
+    _ALLOW_EMPTY, _BASE_HINT = "--allow-empty", base_reads.COMMAND_HINT
 
     def __init__(
         self, source: sources.Source, converter: live.Converter[_M], cache: str | os.PathLike[str] | None, program: str
@@ -162,7 +162,7 @@ class OneOffSettings(live.Settings[_M]):
     """The settings of a program that nobody watches, so that they never count as good."""
 
     _TAKES_TURNS = False
-    _ALLOW_EMPTY = "--allow-empty"
+    _ALLOW_EMPTY, _BASE_HINT = "--allow-empty", base_reads.COMMAND_HINT
 
     def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
         return self._to_converted(contents.last_read) if contents.last_read else super()._take_cache(contents)

@@ -27,7 +27,17 @@ from tiercast import errors, transport
 from tiercast.api import readers
 from tiercast.common import key_names, key_tree, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
-from tiercast.settings import base_settings, caches, callbacks, models, reports, secret_defaults, sources, staged_keys
+from tiercast.settings import (
+    base_reads,
+    base_settings,
+    caches,
+    callbacks,
+    models,
+    reports,
+    secret_defaults,
+    sources,
+    staged_keys,
+)
 
 READ_S = 3.0  # the longest wait for the store if other valid settings are at hand
 POLL_S = 1.0  # between the reads of a process that cannot keep a thread running
@@ -106,7 +116,7 @@ class Settings(closable.Closable, Generic[_M]):
     """The settings in a folder of keys, which a background thread keeps current until `close` is called."""
 
     _TAKES_TURNS = True
-    _ALLOW_EMPTY = "allow_empty=True"
+    _ALLOW_EMPTY, _BASE_HINT = "allow_empty=True", base_reads.PYTHON_HINT
 
     def __init__(
         self,
@@ -266,7 +276,12 @@ class Settings(closable.Closable, Generic[_M]):
     async def _read_source(self, runtime: runtimes.Runtime) -> sources.Snapshot:
         is_first = self._state is None
         self._process.get().turn.note_read()
-        return await self._source.read(runtime if is_first else runtimes.Limited(runtime, READ_S), retry=is_first)
+        runtime = runtime if is_first else runtimes.Limited(runtime, READ_S)
+        starting = None if self._is_running else base_reads.Reader(os.environ, self._uses_key, self._BASE_HINT)
+        return await self._source.read(runtime, retry=is_first, starting=starting)
+
+    def _uses_key(self, key: str) -> bool:
+        return key.startswith(self.prefix) and self._converter.uses(key.removeprefix(self.prefix))
 
     async def _join_staged_change(self, runtime: runtimes.Runtime, found: sources.Snapshot) -> sources.Snapshot:
         """Ask for a turn at the start. Without one, start as the other processes run, with the earlier keys."""

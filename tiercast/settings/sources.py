@@ -19,7 +19,7 @@ from tiercast.api import kept_values, kv, readers, secrets
 from tiercast.common import key_names, key_types, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket
 from tiercast.connection.portable import agent, exceptions, runtimes
-from tiercast.settings import cache_file, reports
+from tiercast.settings import base_reads, cache_file, reports
 
 SECRETS_S = 20.0  # between the checks for a rotation; a long poll makes that 25 s
 LOCAL_CHECK_S = 15.0  # between the checks that an unchanged folder is still published, and that its copy is fresh
@@ -105,7 +105,7 @@ class Store:
         if secret_cache is not None and secrets_prefix is None:
             raise errors.UsageError("a cache for secrets needs a folder of secrets", hint="name the folder of secrets")
         self.prefix, self.has_secrets = _absolute_folder(prefix), secrets_prefix is not None
-        self.allows_empty, self.starts_empty, self.is_development = allow_empty, False, False
+        self.allows_empty, self.is_development = allow_empty, False
         self.starts_empty = False
         """Whether the folder may be empty until the program has had keys."""
         self.send_report: reports.Send | None = lambda ack: reports.send_ack(get_api(), ack)
@@ -116,8 +116,8 @@ class Store:
             else cache_file.SecretCache(pathlib.Path(secret_cache).absolute(), self.prefix, self._secrets_prefix)
         )
         self.on_overrides: Callable[[int], None] | None = self._warn_of_base
-        """Is called once, with the number of sites, when a read finds that sites have their own values. If it
-        raises an error, the read fails, and the next one calls it again."""
+        """Is called once, with the number of sites, when a read finds that sites have their own values. None means that
+        the program wants the base."""
         self.implied_markers: list[str] = []
         """The markers with the types of the current schemas, which are added to every read."""
         self._known, self._counts_markers = Secrets(), False
@@ -137,11 +137,18 @@ class Store:
                 wording.count(count, "site"),
             )
 
-    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Snapshot:
+    async def read(
+        self, runtime: runtimes.Runtime, *, retry: bool, starting: base_reads.Reader | None = None
+    ) -> Snapshot:
+        """Raises `UsageError` if the site of a `starting` program has its own values. A running program keeps getting
+        the base, because a later section must not stop its updates; the coordinator then names the program.
+        """
         api = self._get_api().on(runtime) if retry else self._get_api().on(runtime).once()
         found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
         self.is_development = bool(found.is_development)
         if found.overriding_sites and (notify := self.on_overrides):
+            if starting:
+                await base_reads.check(runtime, api.send, self.prefix, starting)
             notify(found.overriding_sites)
             self.on_overrides = None
         self._counts_markers = any(key_names.is_type_marker(item.key) for item in found.items)
@@ -236,7 +243,8 @@ class Published:
         self.allows_empty, self.starts_empty, self.is_development = allow_empty, False, False
         self.send_report: reports.Send | None = reports.AgentReports(socket_path, self.reader, role).send
 
-    async def read(self, runtime: runtimes.Runtime, *, retry: bool) -> Snapshot:  # noqa: ARG002 the agent is local
+    async def read(self, runtime: runtimes.Runtime, **_options: object) -> Snapshot:
+        """The options of `Store.read` have no effect, because the agent is local and has the site's values."""
         with local_socket.converting_errors(), contextlib.closing(self._exchange(runtime)) as watch:
             return await self._start_watch(runtime, watch)
 

@@ -1,4 +1,4 @@
-"""The parts of `tiercast kv` that concern the readers of keys: the option `--local`, and the wait after a write."""
+"""The parts of `tiercast kv` that concern the readers of keys: `--local`, `--base`, and the wait after a write."""
 
 import functools
 from collections.abc import Callable, Iterator
@@ -15,6 +15,10 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
 from tiercast_cli.keys.settings import kv_readers
+
+base_option = click.option(
+    "--base", is_flag=True, help="Read the base, even if this server's site has values of its own."
+)
 
 
 def local_options(command: Callable[..., int]) -> Callable[..., int]:

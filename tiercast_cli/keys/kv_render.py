@@ -8,7 +8,6 @@ from tiercast import errors
 from tiercast.common import key_names
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.keys import kv_programs, kv_published
-from tiercast_cli.keys.settings import base_reads
 
 
 @click.command(cls=kv_programs.Command)
@@ -46,7 +45,7 @@ from tiercast_cli.keys.settings import base_reads
     callback=options.not_empty,
     help="With --watch, report on this folder instead of those that the templates read.",
 )
-@base_reads.option
+@kv_published.base_option
 @kv_published.local_options
 @options.system
 def render(  # noqa: PLR0913 one for each option

@@ -12,6 +12,7 @@ from bench.demo import addresses
 from tests.support import both_stores, conditions, installation, loaded_commands, manual
 
 pytestmark = [pytest.mark.integration, pytest.mark.system]
+TILL = "import msgspec, tiercast; tiercast.Client().settings('till/', msgspec.defstruct('Till', [('tax', int, 0)]))"
 PAGE = (manual.DOCS / "how-to" / "settings-for-branches.md").read_text(encoding="utf-8")
 PAGE = PAGE.partition("## Try a change")[0]  # the rest needs running programs
 BLOCKS = re.findall(r"(.*?)^```(\w+)\n(.*?)^```", PAGE.replace("10.1.", "127.66."), re.MULTILINE | re.DOTALL)
@@ -85,6 +86,10 @@ def test_the_guide_leads_to_a_new_branch_whose_values_survive_a_recovery(store):
         assert "b004" in conditions.until(problems, "a problem opens")[0]["cause"]
         follow(world, BLOCKS[-2:])
         conditions.until(lambda: tax(world) == "21" and not problems(), "the branch gets its values")
+
+        on_server = ("env", f"TIERCAST_DIR={world.directory('b004-a')}", installation.command(), "python", "-c", TILL)
+        ran = world.run("kv", "exec", "till/", "--", *map(str, on_server))
+        assert (ran.code, "site b004 has its own value for till/tax" in ran.stderr) == (1, True), ran
 
         fixed = world.run("kv", "put", "till/tax", "4", "--site", "b004", "--wait", "-o", "json")
         assert (fixed.code, json.loads(fixed.out)["readers"]["servers"], tax(world)) == (0, 1, "4"), fixed

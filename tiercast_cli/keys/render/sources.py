@@ -22,10 +22,11 @@ from tiercast.api import kv, service_messages, services
 from tiercast.common import limits, wording
 from tiercast.connection import api_client, key_requests, local_socket, service_requests
 from tiercast.connection.portable import runtimes
+from tiercast.settings import base_reads
 from tiercast_cli.console import fleet, session
 from tiercast_cli.keys import kv_published, kv_requests
 from tiercast_cli.keys.render import key_index, snapshot
-from tiercast_cli.keys.settings import base_reads, site_text
+from tiercast_cli.keys.settings import site_text
 from tiercast_core.document import selection as selectors
 
 if TYPE_CHECKING:
@@ -275,12 +276,22 @@ class Coordinator(Source):
             self._discard_snapshot()
             raise SnapshotExpiredError from error
         if pages[0].overriding_sites and not self._wants_base:
-            base_reads.check(self._console, selection.name, is_prefix=selection.prefix)
+            self._check_base(selection)
         if pages[0].overriding_sites and not self._has_named_base:
             self._has_named_base = True
             self._console.message(site_text.describe_use(pages[0].overriding_sites, selection.name))
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
         return self._snapshot.take(item for page in pages for item in page.items)
+
+    def _check_base(self, selection: snapshot.Selection) -> None:
+        async def send(ask: api_client.Ask) -> api_client.Answer:
+            return self._client.call(ask)
+
+        def reads(key: str) -> bool:
+            return key.startswith(selection.name) if selection.prefix else key == selection.name
+
+        reader = base_reads.Reader(self._console.environment, reads, base_reads.COMMAND_HINT)
+        runtimes.run(base_reads.check(runtimes.BLOCKING, send, selection.name, reader))
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:
         query = {"key": selection.name, "prefix": selection.prefix, "keys_only": True, "after": after}

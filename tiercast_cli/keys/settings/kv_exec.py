@@ -25,7 +25,7 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 from tiercast_cli.console import options, session
 from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
-from tiercast_cli.keys.settings import base_reads, program_runs, program_turns, program_values, site_text
+from tiercast_cli.keys.settings import program_runs, program_turns, program_values, site_text
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
@@ -118,7 +118,7 @@ _restart_options = options.combine(
     type=click.Path(dir_okay=False, path_type=pathlib.Path),
     help="Also save the secrets for a start during an outage, in this private but unencrypted file.",
 )
-@base_reads.option
+@kv_published.base_option
 @kv_published.local_options
 @options.system
 def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: str | None, **given: Any) -> int:  # noqa: ANN401 click's values
@@ -143,7 +143,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         api = transport.create(console.system(), RETRY_S)
         source = sources.Store(lambda: api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         source.starts_empty = secrets is not None and source.prefix == key_names.absolute(f"{secrets.rstrip('/')}/")
-        source.on_overrides = None if wants_base else functools.partial(_check_base, console, source.prefix)
+        source.on_overrides = None if wants_base else functools.partial(_note_base, console, source.prefix)
         if isinstance(variables, settings_variables.JsonVariable):
             source.implied_markers = key_types.imply_markers(source.prefix, _read_shapes(console, source.prefix))
         if restarts is not None and not given["together"]:
@@ -159,8 +159,6 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     settings = deferred.DeferredSettings(source, variables, cache, pathlib.Path(words[0]).name)
     with kv_programs.printing_client_log(console, "warning: "), settings:
         runtimes.run(settings.begin(runtimes.BLOCKING))
-        if isinstance(source, sources.Store):
-            source.on_overrides = None  # a later section must not stop the updates; the coordinator then warns
         runner = program_runs.Runner(console, words, settings, variables, restarts, turns)
         code = runner.run()
     if runner.has_failed:  # `--wait` could succeed if that report were lost, so it gets more time than others
@@ -170,8 +168,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     return code
 
 
-def _check_base(console: session.Session, folder: str, overriding_sites: int) -> None:
-    base_reads.check(console, folder, is_prefix=True)
+def _note_base(console: session.Session, folder: str, overriding_sites: int) -> None:
     console.message(site_text.describe_use(overriding_sites, folder))
 
 

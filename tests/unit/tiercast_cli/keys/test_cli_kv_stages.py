@@ -1,5 +1,6 @@
 """Staged changes of settings, from the commands to what the coordinator publishes."""
 
+import contextlib
 import json
 
 import anyio
@@ -17,6 +18,7 @@ from tests.support import conditions, site_world, staged_world
 from tiercast.api import base, holds, kv, readers, site_values, staged_changes
 from tiercast.common import limits
 from tiercast_cli.console.output import printing
+from tiercast_cli.keys import kv_programs
 from tiercast_cli.keys.settings import kv_readers, kv_stages
 from tiercast_core.propagation.keys import messages
 
@@ -201,6 +203,17 @@ async def test_a_freeze_rejects_a_staged_change_but_neither_a_dry_run_nor_an_urg
     assert (await world.kv_apply(HELLO, SECTIONS, "--dry-run", "--detailed-exitcode")).exit == 2
     done = await world.kv_apply(HELLO, SECTIONS, "--urgent")
     assert (done.exit, "wait for the thaw" in done.stderr) == (0, True)
+
+
+@pytest.mark.parametrize(("name", "code"), [("banner", 0), ("tax", 64)])
+async def test_a_staged_value_does_not_keep_a_reader_of_the_base_from_starting(world, monkeypatch, name, code):
+    monkeypatch.setattr(kv_programs, "exit_on_signals", contextlib.nullcontext)  # the command runs in a thread
+    pause_at(world, "b1", banner="Hello")
+    await world.start({"banner": "Hello"})
+    await world.reach(1)
+    await anyio.Path("t.j2").write_text(f"{{{{ key('till/{name}', 0) }}}}")
+    done = await world.tiercast("kv", "render", "t.j2", "-", environment={"TIERCAST_SITE": "b1"})
+    assert (done.exit, done.out) == (code, "" if code else "Welcome"), done
 
 
 async def test_a_silent_pilot_times_out(world, monkeypatch):
