@@ -24,6 +24,7 @@ def test_the_promises_hold_in_a_short_drill(tmp_path, pytestconfig):
 @pytest.mark.root
 @pytest.mark.programs
 @pytest.mark.extended
+@pytest.mark.timeout(900)
 def test_running_programs_follow_a_move_of_the_coordinator(pytestconfig):
     command = [sys.executable, "-m", "tests.drill", "--seed", "22", "--replay", "move-coordinator"]
     done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
