@@ -124,7 +124,7 @@ class System(outage_system.System):
         return {
             "leases": len(leases.leases) + (leases.omitted or 0),
             "temporary keys": sum(not key.startswith(LASTING_PREFIXES) for key in keys),
-            "keys with a TTL": sum(key.startswith("cache/") for key in keys),
+            "keys with a TTL": sum(key.startswith(("cache/", "work/backup")) for key in keys),
             "records": int(float(usage["idempotency_records"])),
             "watches": int(float(usage["watches"])),
         }
