@@ -50,6 +50,9 @@ SUITE_TIMEOUT_S = {
 order.
 """
 
+LONGEST_EXTENDED = ("test_drill_for_keys.py", "test_drill_for_settings.py", "test_cluster_page.py")
+"""The second tier starts with these files, because each keeps one worker busy for a large part of the run."""
+
 USING_FREE_PORTS = (
     "test_api_",
     "test_cli_",
@@ -246,7 +249,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for marker, programs in PROGRAMS_OF_MARKER.items():
             if item.get_closest_marker(marker) is not None and not all(map(shutil.which, programs)):
                 item.add_marker(pytest.mark.skip(f"needs {' and '.join(programs)}; see packages.txt"))
-    items.sort(key=lambda item: order.index(suite_of(item.nodeid)))
+    items.sort(key=lambda item: (not (is_worker(config) and is_longest(item)), order.index(suite_of(item.nodeid))))
+
+
+def is_longest(item: pytest.Item) -> bool:
+    """Return whether a test is among those with which the second tier starts."""
+    return item.path.name in LONGEST_EXTENDED and item.get_closest_marker("extended") is not None
 
 
 def file_of(item: pytest.Item) -> str:
