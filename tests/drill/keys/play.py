@@ -103,7 +103,7 @@ class Drill:
             balancer.start()
         self.readers.start()
         self.readers.follow("start")
-        self._by_site = site_values.Folder(self.system)
+        self._by_site = site_values.Folder(self.system, self.python)
         self._by_site.start()
         self._wait_for_recovery("start")
         for balancer in self.balancers:

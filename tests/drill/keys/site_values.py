@@ -14,13 +14,19 @@ _SCHEMA = {
     "properties": {name: {"type": "string"} for name in ("tax", "stamp", "currency")},
     "required": ["tax", "currency"],
 }
+CLIENT = f"""
+import dataclasses, tiercast
+tiercast.Client().settings("{PREFIX}", dataclasses.make_dataclass("Till", [("stamp", str, "")]))
+"""
+"""A program without any option. The coordinator would give it the base, which lacks the branch's stamp."""
 
 
 class Folder:
-    def __init__(self, system):
+    def __init__(self, system, python):
         self._system, self._team = system, team.Team(system, "tills", f"schema:{PREFIX}")
         self._local = ("--prefix", "--local", "--dir", str(system.world.directory(SERVER)))
         self._log = system.world.root / "till.watch"
+        self._python, self._violations = str(python), []
         self.changes = 0
 
     def start(self):
@@ -46,12 +52,24 @@ class Folder:
             lambda: self._read() == self._watched() == self._expected,
             lambda: f"the branch has {self._expected}, and not {self._read()} or {self._watched()}",
         )
+        self._start_client()
         self.changes += 1
 
     def violations(self):
         taxes = {one["item"]["value"] for one in self._events() if one["item"]["key"].endswith("/tax")}
         wrong = taxes - set(TAXES.values())
-        return [f"the branch has seen tax rates that no country has: {sorted(wrong)}"] if wrong else []
+        seen = [f"the branch has seen tax rates that no country has: {sorted(wrong)}"] if wrong else []
+        return self._violations + seen
+
+    def _start_client(self):
+        def has_outcome():
+            runs.append(self._team.run("env", "TIERCAST_SITE=north", self._python, "-B", "-c", CLIENT))
+            return not runs[-1].returncode or f"site north has its own value for {PREFIX}stamp" in runs[-1].stderr
+
+        runs = []
+        self._system.wait(has_outcome, lambda: f"a client starts or is refused, but it printed {runs[-1].stderr!r}")
+        if not runs[-1].returncode:
+            self._violations.append("a client of the coordinator has started with the base at the branch")
 
     def _apply(self, stamp):
         sections = {f"label:country={name}": {"tax": tax, "currency": "EUR"} for name, tax in TAXES.items() if tax}

@@ -23,7 +23,10 @@ class Team:
 
     def kv(self, *words):
         """Run a subcommand of `kv`, and return its `CompletedProcess`."""
-        command = [*self.inside, cluster.command(), "kv", *words]
+        return self.run(cluster.command(), "kv", *words)
+
+    def run(self, *words):
+        command = [*self.inside, *words]
         environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(self._system.world.root)}
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True, "env": environment}
         return subprocess.run(command, timeout=self._system.within_s, check=False, **options)
