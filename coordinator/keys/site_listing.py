@@ -91,7 +91,10 @@ def _sources(content: evaluation.FolderState, table: site_table.Table, row: site
     merged = content.sections.merge(filter(content.sections.by_selector.__contains__, row.selectors), content.base)
     given = {name for name, _ in own.values.items() & merged.values.items()}
     given.update(name for name in merged.removed if name not in own.values)
-    other = site_values.STAGED if row.state is site_table.State.STAGED else site_values.KEPT
+    other = site_values.KEPT
+    if row.state is site_table.State.STAGED:  # an override stays the site's own while its value changes
+        other = site_values.STAGED
+        given.update(name for name in merged.values if own.values.get(name) != content.base.values.get(name))
     sources = {name: merged.source(name) if name in given else other for name in (*own.removed, *own.values)}
     return own._replace(sources=sources)
 

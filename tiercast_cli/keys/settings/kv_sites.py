@@ -48,4 +48,5 @@ def to_item(value: site_values.Value) -> kv.Item:
 
 def describe_source(words: str, section: str) -> str:
     names = {"": "the base", site_values.KEPT: "an earlier version of the folder, which the site keeps"}
+    names[site_values.STAGED] = "a staged change that is still running"
     return f"{words} {names.get(section, f'the section {wording.escape_line_breaks(section)}')}"

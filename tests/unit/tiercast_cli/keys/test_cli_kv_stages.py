@@ -216,6 +216,20 @@ async def test_a_staged_value_does_not_keep_a_reader_of_the_base_from_starting(w
     assert (done.exit, done.out) == (code, "" if code else "Welcome"), done
 
 
+async def test_a_reader_of_the_base_does_not_start_while_its_sites_own_value_is_being_changed(world, monkeypatch):
+    monkeypatch.setattr(kv_programs, "exit_on_signals", contextlib.nullcontext)
+    pause_at(world, "b1", banner="Hello")
+    sections = {"label:country=de": {"tax": "18"}, "label:country=fr": {"tax": "20"}, "site:central": {"tax": "0"}}
+    await world.start({"banner": "Hello"}, sections=sections)
+    await world.reach(1)
+    await anyio.Path("t.j2").write_text("{{ key('till/tax', 0) }}")
+    done = await world.tiercast("kv", "render", "t.j2", "-", environment={"TIERCAST_SITE": "b1"})
+    assert (done.exit, "site b1 has its own value for till/tax" in done.stderr) == (64, True), done
+    tax, banner = [await world.tiercast("kv", "get", f"till/{name}", "--site", "b1") for name in ("tax", "banner")]
+    assert (tax.out.strip(), tax.stderr) == ("18", "from the section label:country=de\n")
+    assert (banner.out.strip(), banner.stderr) == ("Hello", "from a staged change that is still running\n")
+
+
 async def test_a_silent_pilot_times_out(world, monkeypatch):
     monkeypatch.setattr(verdicts, "GRACE_S", 0.0)
     pause_at(world, "b1", banner="Hello")
