@@ -25,7 +25,7 @@ def path(environment: Mapping[str, str], directory: str | None) -> str:
     if directory is None and (socket_path := settings.variable(environment, VARIABLE)):
         return socket_path
     layout = settings.ServerDirectoryLayout(settings.read(environment, {"dir": directory}).dir)
-    is_other_user = layout.keys_socket.exists() and not os.access(layout.run, os.X_OK)
+    is_other_user = os.access(layout.keys_socket, os.F_OK) and not os.access(layout.run, os.X_OK)
     return str(layout.keys_socket) if is_other_user else layout.socket("view")
 
 

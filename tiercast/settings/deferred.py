@@ -21,7 +21,7 @@ class DeferredSettings(live.Settings[_M]):
     """
 
     _TAKES_TURNS = False  # the supervisor takes them for its restarts
-    _ALLOW_EMPTY, _BASE_HINT = "--allow-empty", base_reads.COMMAND_HINT
+    _ALLOW_EMPTY, _BASE_OPTIONS = "--allow-empty", base_reads.COMMAND_OPTIONS
 
     def __init__(
         self, source: sources.Source, converter: live.Converter[_M], cache: str | os.PathLike[str] | None, program: str
@@ -162,7 +162,7 @@ class OneOffSettings(live.Settings[_M]):
     """The settings of a program that nobody watches, so that they never count as good."""
 
     _TAKES_TURNS = False
-    _ALLOW_EMPTY, _BASE_HINT = "--allow-empty", base_reads.COMMAND_HINT
+    _ALLOW_EMPTY, _BASE_OPTIONS = "--allow-empty", base_reads.COMMAND_OPTIONS
 
     def _take_cache(self, contents: caches.Contents) -> live.Converted[_M]:
         return self._to_converted(contents.last_read) if contents.last_read else super()._take_cache(contents)

@@ -116,7 +116,7 @@ class Settings(closable.Closable, Generic[_M]):
     """The settings in a folder of keys, which a background thread keeps current until `close` is called."""
 
     _TAKES_TURNS = True
-    _ALLOW_EMPTY, _BASE_HINT = "allow_empty=True", base_reads.PYTHON_HINT
+    _ALLOW_EMPTY, _BASE_OPTIONS = "allow_empty=True", base_reads.PYTHON_OPTIONS
 
     def __init__(
         self,
@@ -277,7 +277,7 @@ class Settings(closable.Closable, Generic[_M]):
         is_first = self._state is None
         self._process.get().turn.note_read()
         runtime = runtime if is_first else runtimes.Limited(runtime, READ_S)
-        starting = None if self._is_running else base_reads.Reader(os.environ, self._uses_key, self._BASE_HINT)
+        starting = None if self._is_running else base_reads.Reader(os.environ, self._uses_key, self._BASE_OPTIONS)
         return await self._source.read(runtime, retry=is_first, starting=starting)
 
     def _uses_key(self, key: str) -> bool:

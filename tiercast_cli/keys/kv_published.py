@@ -53,6 +53,8 @@ def _with_socket(command: Callable[..., int], help_text: str, verb: str) -> Call
     @functools.wraps(command)
     def wrapped(*, is_local: bool, directory: str | None, **arguments: object) -> int:
         is_local |= directory is not None
+        if is_local and arguments.get("base"):
+            raise errors.UsageError("--base cannot be used with --local, because a server has only its site's values")
         socket = local_socket.path(session.current().environment, directory) if is_local else None
         return command(socket=socket, **arguments)
 

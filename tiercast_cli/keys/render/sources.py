@@ -290,7 +290,7 @@ class Coordinator(Source):
         def reads(key: str) -> bool:
             return key.startswith(selection.name) if selection.prefix else key == selection.name
 
-        reader = base_reads.Reader(self._console.environment, reads, base_reads.COMMAND_HINT)
+        reader = base_reads.Reader(self._console.environment, reads, base_reads.COMMAND_OPTIONS)
         runtimes.run(base_reads.check(runtimes.BLOCKING, send, selection.name, reader))
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:

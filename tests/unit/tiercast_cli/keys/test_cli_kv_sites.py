@@ -222,8 +222,9 @@ async def test_a_renamed_site_must_not_lose_its_section(world):
 
 @pytest.mark.parametrize(
     ("site", "name", "options", "code"),
-    [("b2", "tills", (), 64), ("b2", "tills", ("--base",), 0), ("b1", "tills", (), 0), ("", "tax", (), 0)],
-)
+    [("b2", "tills", (), 64), ("b2", "tills", ("--base",), 0), ("b1", "tills", (), 0), ("", "tax", (), 0),
+     ("b2", "tills", ("--base", "--local"), 64)],
+)  # fmt: skip
 async def test_a_site_with_its_own_value_does_not_render_the_base(world, monkeypatch, site, name, options, code):
     monkeypatch.setattr(kv_programs, "exit_on_signals", contextlib.nullcontext)  # the command runs in a thread
     (template := pathlib.Path("t.j2")).write_text(f"{{{{ key('till/{name}', 0) }}}}")
