@@ -159,11 +159,15 @@ def _restart(check: fixture.Check, snapshot: str, *evidence: str) -> None:
 
 
 def _await_request_for_recovery(check: fixture.Check) -> None:
+    """The stored login expires after 12 hours. A read then fails with code 9 instead of 8, and a login with 8."""
+
     def read() -> list[object]:
         ran = check.system.run("kv", "get", "/kv/", "--prefix")
-        return [ran.code, "recover" in ran.stderr]
+        return [ran.code == (9 if "has expired" in ran.stderr else 8), "store recover" in ran.stderr]
 
-    check_0_11._await_value(check, [8, True], read, "the result of a read")
+    check_0_11._await_value(check, [True, True], read, "the result of a read")
+    ran = check.system.run("login", "ada", "--password-stdin", given=f"{PASSWORD}\n")
+    check.same([8, True], [ran.code, "the store needs recovery" in ran.stderr], "the result of a login")
 
 
 def open_late_snapshot(check: fixture.Check) -> None:
