@@ -34,7 +34,8 @@ def avoid_window(check: fixture.Check, period_s: int) -> None:
     opens = check.manifest.get("opens")
     if opens is not None and (time.time() - opens + MARGIN_S) % period_s < 2 * MARGIN_S:
         library = subprocess.check_output(["faketime", "now", "printenv", "LD_PRELOAD"], text=True).strip()
-        shifted = {"LD_PRELOAD": library, "FAKETIME": f"+{2 * MARGIN_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        # With libfaketime 0.9.10, `time.sleep` fails unless the monotonic clock is shifted too.
+        shifted = {"LD_PRELOAD": library, "FAKETIME": f"+{2 * MARGIN_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "0"}
         check.system.environment |= shifted
 
 
