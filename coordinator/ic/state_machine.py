@@ -538,7 +538,11 @@ class Relay:
         def row(name: names.ServerName) -> messages.Row | None:
             return self.table.row(ids[name]) if name in ids else None
 
-        ids = {signed.content.name: server for server, signed in self.content.admissions.items()}
+        ids = {  # a revoked server never returns, so its permit must not delay the other replicas
+            signed.content.name: server
+            for server, signed in self.content.admissions.items()
+            if signed.content.state is not objects.AdmissionState.EXPELLED
+        }
         ids |= {other.admit.server: other.peer for other in self.publisher.children.values()}
         revisions = restart_permits.SiteRevisions(read_document, assigned_revision)
         self._permits.record_request(child.admit.server, wanted, request.link)
