@@ -1,5 +1,5 @@
 # The image of a Tiercast server. docs/how-to/container.md explains how to use it.
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.15-slim
 FROM ${BASE}
 
 COPY . /src

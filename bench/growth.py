@@ -8,7 +8,6 @@ same result format.
 import os
 import pathlib
 from collections.abc import AsyncGenerator, Sequence
-from typing import TypeVar
 
 import click
 import msgspec
@@ -19,11 +18,10 @@ from bench.propagation.report import results
 from tiercast import errors
 from tiercast.common import limits
 
-T = TypeVar("T")
 NONE = "none"
 
 
-class Several(click.ParamType[tuple[T, ...]]):
+class Several[T](click.ParamType[tuple[T, ...]]):
     """Parses a comma-separated list of values of one type. `none` stands for an empty list."""
 
     name = "list"
@@ -165,7 +163,7 @@ def _run_parameters(point: Point, *, both: bool, overrides: dict[str, object]) -
 
 async def _measure(
     runs: Sequence[run.RunParameters],
-) -> AsyncGenerator[results.Result | results.Missing, None]:
+) -> AsyncGenerator[results.Result | results.Missing]:
     """Run the propagation benchmark once for each set of parameters, and yield the results."""
     for number, parameters in enumerate(runs, 1):
         size = results.size(parameters.document_bytes)

@@ -14,7 +14,6 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from bench import headline_tables, markdown, ratio_chart, runs, saved
 from bench.headline_tables import UnusableError
@@ -24,7 +23,6 @@ from tiercast_core.program import sort_key
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _VERSION = re.compile(r"\d+(\.\d+)+")
 CHART = "docs/images/performance.svg"
-_T = TypeVar("_T")
 
 
 class Folder:
@@ -34,7 +32,7 @@ class Folder:
         self._path = path
         self.problems: list[str] = []
 
-    def evaluate(self, name: str, extract: Callable[[saved.Saved], _T]) -> tuple[list[_T], list[saved.Saved]]:
+    def evaluate[T](self, name: str, extract: Callable[[saved.Saved], T]) -> tuple[list[T], list[saved.Saved]]:
         """Return what `extract` finds in each usable run of a file, and those runs. Raises `UnusableError` if there is
         no such run.
         """

@@ -163,7 +163,7 @@ def _lines(run: saved.Saved) -> Table:
     return table
 
 
-def _list_figure(head: tuple[str, str], figure: str, form: Callable[[float], str], title: str = "(.*)") -> "Extract":
+def _list_figure(head: tuple[str, str], figure: str, form: Callable[[float], str], title: str = "(.*)") -> Extract:
     """Return a table with one row for each case of a figure. The pattern `title` selects a case's title."""
 
     def extract(run: saved.Saved) -> Table:
@@ -283,7 +283,7 @@ def _kv_large(run: saved.Saved) -> Table:
     return [*table, ("Memory of a relay with an etcd port", memory, None, None)] if memory else table
 
 
-def _with_baselines(form: Callable[[float], str]) -> "Extract":
+def _with_baselines(form: Callable[[float], str]) -> Extract:
     """Return a table for cases that name some work and, after a semicolon, its baseline."""
 
     def extract(run: saved.Saved) -> Table:

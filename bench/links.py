@@ -137,7 +137,7 @@ async def _running_tree(
             await asyncio.shield(testbed.end())
 
 
-async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, None]:
+async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure]:
     async with _running_tree(tree) as (_, _order, testbed):
         showing.progress(f"watching for {seconds:.0f} s")
         watch = cpu_load.Watch().begin(testbed)
@@ -221,7 +221,7 @@ def _figures(seen: Return) -> Mapping[str, float]:
     )
 
 
-async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.Measure, None]:
+async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.Measure]:
     for tree in trees:
         case = f"{tree.servers} agents of one site, {tree.label}, {tree.loop}"
         async with _running_tree(tree) as (system, order, testbed):

@@ -96,7 +96,7 @@ def lines(directory: pathlib.Path | None, figures: Iterable[measures.Measure]) -
         reporter.take(figure)
 
 
-def run(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
+def run(shown: Showing, items: AsyncGenerator[Item]) -> int:
     """Run an asynchronous benchmark and show its figures, and return the exit status."""
     try:
         return asyncio.run(_run_and_report(shown, items))
@@ -106,7 +106,7 @@ def run(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
         return INTERRUPTED
 
 
-async def _run_and_report(reporter: Showing, items: AsyncGenerator[Item, None]) -> int:
+async def _run_and_report(reporter: Showing, items: AsyncGenerator[Item]) -> int:
     task = asyncio.current_task()
     assert task is not None
     for number in signals.ending():

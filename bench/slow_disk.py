@@ -42,6 +42,6 @@ def delayed_syncs(pids: Sequence[int], delay_s: float) -> Iterator[None]:
 def _is_traced_or_gone(pid: int) -> bool:
     try:
         status = pathlib.Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return "TracerPid:\t0\n" not in status or "State:\tZ" in status

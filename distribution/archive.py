@@ -10,6 +10,7 @@ import tarfile
 import tempfile
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
+from compression import zstd
 
 from hatchling.builders import wheel
 
@@ -18,12 +19,11 @@ from distribution import notices, wheels
 from nodeagent.installer import from_archive, install
 from tiercast_core import program
 from tiercast_core.propagation.protocol import messages
-from tiercast_core.support import zstd
 
 SCRIPTS = ("install.py", "launcher.py", "from_server.py", "from_file.py")
 """The files that a release has at its top, in the order of its index."""
 _SKIPPED_FRAME = 0x184D2A50  # RFC 8878, section 3.1.2
-INSTALLING_PYTHONS = ("3.9", "3.10", *wheels.PYTHONS)
+INSTALLING_PYTHONS = tuple(f"3.{minor}" for minor in range(9, 16))
 LEVEL = 15
 _PIECE_BYTES = 64_000  # Python searches the last 65,557 bytes of a file for the end of a zip file
 _LAST_BLOCK_BYTES = 4096
@@ -143,9 +143,7 @@ def _application(folder: pathlib.Path, names: Sequence[str], mark: bytes) -> byt
     """Return the zip application with which the archive installs itself. Its large files form an inner zip file, which
     is cut into pieces like the rest of the archive.
     """
-    decompressors = [name for name in names if name.endswith(f"/{from_archive.LIBRARY}")] or [
-        name for name in names if "/backports/zstd/" in name
-    ]
+    decompressors = [name for name in names if name.endswith(f"/{from_archive.LIBRARY}")]
     files = {name: (folder / name).read_bytes() for name in (install.INDEX, *decompressors)}
     inner, pieces = _zipped(files, zipfile.ZIP_DEFLATED), {}
     for start in range(0, len(inner), _PIECE_BYTES):

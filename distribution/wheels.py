@@ -3,7 +3,6 @@ of `wheels.lock`. `python -m distribution.wheels` writes `wheels.lock`.
 """
 
 import concurrent.futures
-import contextlib
 import importlib.metadata
 import pathlib
 import subprocess
@@ -18,7 +17,7 @@ from packaging import requirements, tags, utils
 from distribution import pins
 
 LOCK = pathlib.Path(__file__).with_name("wheels.lock")
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.15",)
 ARCHITECTURES = ("x86_64", "aarch64")
 EXTRAS = ("speed", "etcd-api", "pydantic")
 GLIBC_MINOR = 28  # RHEL 8, the oldest system for which all dependencies have wheels
@@ -42,7 +41,7 @@ def needed(checkout: pathlib.Path, platform: Platform) -> dict[str, str]:
     """Return the version of every package that Tiercast imports on a platform, directly or indirectly."""
     project = tomllib.loads((checkout / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     lines = (checkout / "requirements.lock").read_text(encoding="utf-8").splitlines()
-    rows = [line.partition(";")[0].split("==") for line in lines if "==" in line]
+    rows = [line.split("==") for line in lines if "==" in line]
     locked = {utils.canonicalize_name(name): version for name, version in rows}
     environment = {
         "python_version": platform.python,
@@ -58,9 +57,7 @@ def needed(checkout: pathlib.Path, platform: Platform) -> dict[str, str]:
         name = utils.canonicalize_name(wanted.name)
         if name not in result and (wanted.marker is None or wanted.marker.evaluate(environment)):
             result[name] = locked[name]
-            # A backport for another version of Python is not installed here.
-            with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-                waiting += importlib.metadata.requires(name) or ()
+            waiting += importlib.metadata.requires(name) or ()
     return result
 
 

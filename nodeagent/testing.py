@@ -159,7 +159,7 @@ class Node:
         self._portal.start_task_soon(self._host.run)
         try:
             self._configure(params)
-        except (role.RoleRefusedError, FailedError):
+        except role.RoleRefusedError, FailedError:
             self._end()
             raise
         self._running = params
@@ -175,7 +175,7 @@ class Node:
         before, starts = self._running, self._starts
         try:
             self._configure(params)
-        except (role.RoleRefusedError, FailedError):
+        except role.RoleRefusedError, FailedError:
             self._configure(before)
             raise
         self._running = params

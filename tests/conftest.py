@@ -79,7 +79,7 @@ PROGRAMS_OF_MARKER = {
     "patroni": ("patroni", "psql"),
     "haproxy": ("haproxy",),
     "rq": ("rq",),
-    "uwsgi": (f"uwsgi_python3{sys.version_info.minor}",),
+    "uwsgi": ("uwsgi_python3",),
     "rsyslog": ("rsyslogd", "openssl"),
     "podman": ("podman", "podman-compose", "runc", "busybox"),
     "prometheus": ("prometheus", "promtool"),

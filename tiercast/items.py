@@ -3,7 +3,7 @@
 The API encodes a key in base64 whenever it encodes the value, but a program needs the same `item.key` for every value.
 """
 
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -30,7 +30,7 @@ class NamedEntry(kv.HistoryEntry, frozen=True, kw_only=True):
 
 
 def entry_with_name(entry: kv.HistoryEntry) -> kv.HistoryEntry:
-    return NamedEntry(**msgspec.structs.asdict(entry) | {"key": entry.name}) if entry.encoding else entry
+    return NamedEntry(**dict[str, Any](msgspec.structs.asdict(entry), key=entry.name)) if entry.encoding else entry
 
 
 def name_listing_keys(listing: _Listing) -> _Listing:
@@ -50,4 +50,4 @@ def name_batch_keys(batch: _Batch) -> _Batch:
 
 
 def with_name(item: kv.Item) -> kv.Item:
-    return NamedItem(**msgspec.structs.asdict(item) | {"key": item.name}) if item.encoding else item
+    return NamedItem(**dict[str, Any](msgspec.structs.asdict(item), key=item.name)) if item.encoding else item

@@ -263,7 +263,7 @@ class Commands(click.Group):
                     formatter.write_dl(rows)
 
 
-def _user_entry_point(name: str) -> "importlib.metadata.EntryPoint | None":
+def _user_entry_point(name: str) -> importlib.metadata.EntryPoint | None:
     """Return the command that the user's own package provides under this name, if it may have that name."""
     return None if name in FIRST_RELEASE else own_packages.find(_entry_points(), name, builtin=False)
 
@@ -289,13 +289,13 @@ def _help_entry(name: str, *, is_own: bool) -> tuple[str, str]:
     return COMMANDS[name].section, COMMANDS[name].summary + aliases
 
 
-def _entry_points() -> Iterable["importlib.metadata.EntryPoint"]:
+def _entry_points() -> Iterable[importlib.metadata.EntryPoint]:
     import importlib.metadata  # noqa: PLC0415 25 ms that the most frequent commands do not need
 
     return importlib.metadata.entry_points(group=ENTRY_POINTS)
 
 
-def load_plugin(name: str, entry_points: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
+def load_plugin(name: str, entry_points: Iterable[importlib.metadata.EntryPoint]) -> click.Command | None:
     """Load the command that another package provides under this name, or return None if no package does. Raises
     `UsageError` if the command's entry point cannot be imported.
     """

@@ -75,7 +75,7 @@ def _skip_teardown(codes: list[object]) -> None:
         try:
             sys.stdout.flush()
             sys.stderr.flush()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
         os._exit(codes[0])
 

@@ -24,7 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make ${{ matrix.target }}
 
   # These tests need the packages of Debian 12, and root for namespaces and loop devices.
@@ -36,10 +36,10 @@ jobs:
       matrix:
         target: [test-system, test-extended]
     container:
-      image: debian:12
+      image: python:3.15-slim-bookworm
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3-venv
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
@@ -65,6 +65,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: python -m pip install --constraint requirements.lock ./client aiohttp anyio pytest pytest-timeout trustme
       - run: python -m pytest --noconftest --timeout 120 tests/integration/client/test_python_client_calls.py -k "${{ matrix.tests }}"

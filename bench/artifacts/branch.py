@@ -81,7 +81,7 @@ def _run(site: str, *command: str, text: str = "") -> str:
 
 
 @contextlib.contextmanager
-def running() -> Iterator["Branch"]:
+def running() -> Iterator[Branch]:
     """Create the network namespaces and start the head office server and both branch servers. No document is
     applied yet.
     """

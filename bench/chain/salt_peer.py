@@ -153,7 +153,7 @@ class Salt:
                 argv, capture_output=True, check=False, timeout=branches.COMMAND_S, cwd=self._world.root
             )
             results = json.loads(ran.stdout)
-        except (subprocess.TimeoutExpired, ValueError):
+        except subprocess.TimeoutExpired, ValueError:
             return set()
         return {
             minion

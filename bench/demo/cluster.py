@@ -114,7 +114,7 @@ class World:
         running = self.begin(*words, is_timed=is_timed)
         return self.ended(running, words, begun)
 
-    def begin(self, *words: str, is_timed: bool = False) -> "subprocess.Popen[str]":
+    def begin(self, *words: str, is_timed: bool = False) -> subprocess.Popen[str]:
         """Start a `tiercast` command in the background."""
         running = subprocess.Popen(
             [*self.inside.get("", ()), user_command() if is_timed else self._program or command(), *words],
@@ -129,7 +129,7 @@ class World:
         self._waiting.append(running)
         return running
 
-    def ended(self, running: "subprocess.Popen[str]", words: tuple[str, ...], begun: float) -> Ran:
+    def ended(self, running: subprocess.Popen[str], words: tuple[str, ...], begun: float) -> Ran:
         """Wait for a background command and return its result. Raises `UnseenError` if it does not finish in
         time.
         """

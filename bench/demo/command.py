@@ -61,7 +61,7 @@ def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
     return 0
 
 
-def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
+def _closing_line(world: cluster.World, console: output.Show, kind: engine.Kind, *, keep: bool) -> str:
     """Run the demo and return its final summary line, or an empty string if a check failed."""
     from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
     from tiercast.common import redaction  # noqa: PLC0415
@@ -95,7 +95,7 @@ def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.
     return demo.closing
 
 
-def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") -> str:
+def _web(world: cluster.World, console: output.Show, kind: engine.Kind) -> str:
     """Run the demo with the web UI until Ctrl-C. Return the final message, or an empty string if the servers did
     not start.
     """
@@ -114,7 +114,7 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
     return "all processes were stopped and the temporary directory was removed"
 
 
-def _keep(world: "cluster.World", console: "output.Show", *commands: str) -> None:
+def _keep(world: cluster.World, console: output.Show, *commands: str) -> None:
     """Print commands for the user to try, and keep the demo's servers running until Ctrl-C."""
     console.print_line("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
     console.print_line(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
@@ -125,7 +125,7 @@ def _keep(world: "cluster.World", console: "output.Show", *commands: str) -> Non
             signal.pause()
 
 
-def _stopped(world: "cluster.World") -> list[str]:
+def _stopped(world: cluster.World) -> list[str]:
     """Return the servers that no longer respond to commands, even if their process has not exited yet."""
     return [name for name in world.shells if not (world.directory(name) / "run" / "shell.sock").exists()]
 

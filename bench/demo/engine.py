@@ -87,7 +87,7 @@ def _has_leader(host: str) -> bool:
     try:
         link.request("POST", "/v3/maintenance/status", b"{}")
         return "leader" in json.loads(link.getresponse().read())
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return False
     finally:
         link.close()

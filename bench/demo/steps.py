@@ -50,7 +50,7 @@ def join(position: story.Story) -> None:
         )
 
 
-def _start_join(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], tuple[str, ...], float]":
+def _start_join(position: story.Story, name: str) -> tuple[subprocess.Popen[str], tuple[str, ...], float]:
     """Start `server join` in the background. Five of these commands run concurrently."""
     line = position.run("token", "create", "--server", name, "-o", "name").last
     where = ["--at", f"{addresses.MIC[0]}:{addresses.MIC[1]}", "--dir", str(position.world.directory(name))]

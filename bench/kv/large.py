@@ -112,7 +112,7 @@ async def _run(member: _Member, words: Sequence[str], end: bytes) -> None:
     await asyncio.to_thread(_read_output, member.begin_command(*words), end)
 
 
-def _read_output(process: "subprocess.Popen[str]", end: bytes) -> None:
+def _read_output(process: subprocess.Popen[str], end: bytes) -> None:
     assert process.stdout is not None
     with process, contextlib.ExitStack() as stack:
         stack.callback(process.kill)

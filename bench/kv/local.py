@@ -53,7 +53,7 @@ async def _listens(path: str) -> bool:
     """
     try:
         _reader, writer = await asyncio.open_unix_connection(path)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         return False
     writer.close()
     return True

@@ -106,7 +106,7 @@ def describe_case(client: str, members: int, store: str = "built-in") -> str:
 
 async def measure(
     member_counts: Sequence[int], rows: Sequence[str], seconds: float, stores: Sequence[str] = tuple(STORES)
-) -> AsyncGenerator[showing.Item, None]:
+) -> AsyncGenerator[showing.Item]:
     """Yield the figures of each row, which takes `seconds` for each client. Raises `UsageError` without etcd."""
     if shutil.which("etcd") is None:
         raise errors.UsageError("etcd is not installed", hint="install the package etcd-server")

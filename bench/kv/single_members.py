@@ -26,7 +26,7 @@ class Member(NamedTuple):
     kill: Callable[[], Awaitable[object]]
     start: Callable[[], Awaitable[object]]
     pids: Callable[[], list[int]]
-    begin_command: "Callable[..., subprocess.Popen[str]] | None" = None
+    begin_command: Callable[..., subprocess.Popen[str]] | None = None
     """Starts `tiercast kv` or etcdctl with these arguments."""
     world: cluster.World | None = None
 
@@ -79,6 +79,6 @@ async def start() -> AsyncIterator[tuple[Member, Member]]:
         yield server, Member("etcd", endpoint, peer.close, peer.launch, lambda: peer.pids, etcdctl)
 
 
-def _begin_etcdctl(address: str, *words: str) -> "subprocess.Popen[str]":
+def _begin_etcdctl(address: str, *words: str) -> subprocess.Popen[str]:
     command = ["etcdctl", "--endpoints", address, *words]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

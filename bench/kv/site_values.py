@@ -16,7 +16,7 @@ import pathlib
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -46,7 +46,6 @@ _NAMES: Final = ("tax", *(f"setting{number}" for number in range(1, KEYS)))
 _SCHEMA: Final = {"properties": {name: {"type": "integer"} for name in _NAMES}, "required": list(_NAMES)}
 _TEXTS: Final = {"texts": {"type": "object", "additionalProperties": {"type": "string"}}}
 _CONDITION: Final = {"if": {"properties": {"tax": {"const": 0}}}, "then": {"properties": {"setting1": {"minimum": 0}}}}
-_T = TypeVar("_T")
 
 
 def build_document(sites: int, address: str) -> bytes:
@@ -97,10 +96,10 @@ class _Chain:
             if len(self.reached) == self._expected:
                 self._arrived.set()
 
-    def send(self, ask: api_client.Ask, kind: type[_T]) -> _T:
+    def send[T](self, ask: api_client.Ask, kind: type[T]) -> T:
         return runtimes.run(self.client._api.send(ask)).as_(kind)  # noqa: SLF001 as a command does
 
-    def _post(self, path: str, body: dict[str, Any], kind: type[_T]) -> _T:
+    def _post[T](self, path: str, body: dict[str, Any], kind: type[T]) -> T:
         return self.send(api_client.post(f"{key_requests.KV}/{path}", msgspec.json.encode(body), ""), kind)
 
     def check(self, folder: str, schema: dict[str, Any] | None = None) -> dict[str, Any]:

@@ -131,7 +131,7 @@ class Http:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def connect(cls, running: cluster.World) -> AsyncIterator["Http"]:
+    async def connect(cls, running: cluster.World) -> AsyncIterator[Http]:
         saved_contexts = contexts.read(running.context_file)
         context = saved_contexts.contexts[saved_contexts.current]
         connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(context.ca.encode()))
@@ -191,7 +191,7 @@ class Http:
 class Grpc:
     """A system that is accessed through etcd's gRPC API."""
 
-    def __init__(self, name: str, client: "etcd_client.Client", pids: Callable[[], list[int]]) -> None:
+    def __init__(self, name: str, client: etcd_client.Client, pids: Callable[[], list[int]]) -> None:
         self.name = name
         self._client = client
         self._pids = pids
@@ -217,7 +217,7 @@ def check_extra() -> None:
         )
 
 
-def etcd_port(running: cluster.World, place: addresses.ServerAddress) -> "etcd_client.Endpoint":
+def etcd_port(running: cluster.World, place: addresses.ServerAddress) -> etcd_client.Endpoint:
     """Return the address of a coordinator's etcd API, together with the credentials for it: the certificate of the
     server c1 and the administrator's token.
     """

@@ -154,7 +154,7 @@ async def _started(
             await asyncio.shield(running.emulator.end())
 
 
-async def _measure(settings: Settings, system: running_system.System) -> AsyncGenerator[measures.Measure, None]:
+async def _measure(settings: Settings, system: running_system.System) -> AsyncGenerator[measures.Measure]:
     lines = [model.Line()] if CHANGE in settings.parts else []
     lines += sorted(settings.lines, key=lambda line: line.round_trip_s)
     loopback_ms = 0.0
@@ -206,7 +206,7 @@ def _is_ours(system: running_system.System) -> bool:
     return system.name == tiercast_system.Tiercast.name
 
 
-async def run(settings: Settings, systems: Sequence[running_system.System]) -> AsyncGenerator[showing.Item, None]:
+async def run(settings: Settings, systems: Sequence[running_system.System]) -> AsyncGenerator[showing.Item]:
     """Yield the figures as they arrive. If another system fails, that is reported and the run continues. A failure
     of Tiercast raises `FailedError`.
     """

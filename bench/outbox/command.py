@@ -81,7 +81,7 @@ def outbox(entries: int, branches: int, parts: Sequence[str], form: str, wanted:
 
 async def _measure(
     loads: Sequence[tuple[workload.Load, Sequence[str]]],
-) -> AsyncGenerator[showing.Item, None]:
+) -> AsyncGenerator[showing.Item]:
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as name:
         emulator = None
         try:

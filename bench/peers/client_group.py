@@ -12,7 +12,6 @@ import pathlib
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from bench.lines import model
 from bench.propagation import program
@@ -24,7 +23,6 @@ RETRY_S = 0.1
 CONNECTING = 64  # at once, below the length of a listener's backlog
 _ADDRESSES = itertools.cycle(os.environ.get(model.ADDRESSES, HOST).split(","))
 
-Connecting = TypeVar("Connecting", bound=asyncio.Protocol)
 StartTls = Callable[[socket.socket, asyncio.Protocol], Awaitable[None]]
 
 
@@ -124,7 +122,9 @@ async def connect(protocol: asyncio.Protocol, port: int, start_tls: StartTls | N
         await start_tls(sock, protocol)
 
 
-async def reached(make: Callable[[], Connecting], port: int, start_tls: StartTls | None = None) -> Connecting:
+async def reached[Connecting: asyncio.Protocol](
+    make: Callable[[], Connecting], port: int, start_tls: StartTls | None = None
+) -> Connecting:
     """Connect to a server that may still be starting. Raises `TimeoutError` if it does not start in time."""
     async with asyncio.timeout(STARTED_S):
         while True:

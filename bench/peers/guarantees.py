@@ -84,7 +84,7 @@ class Guarantees:
         """Return the value under which a document is published."""
         return self._signer.sign(_KIND, document) if self.is_full else document
 
-    def open_cache(self, number: int) -> "Cache | None":
+    def open_cache(self, number: int) -> Cache | None:
         """Return the cache of one agent, or None if the agents of this run neither verify nor store."""
         return Cache(self._directory / f"agent{number}", self._keyring) if self.is_full else None
 

@@ -36,7 +36,7 @@ class End(asyncio.Protocol):
 class Child(End):
     """The child's end of a connection, which receives documents."""
 
-    def __init__(self, take: Callable[["Child", int, bytes], None]) -> None:
+    def __init__(self, take: Callable[[Child, int, bytes], None]) -> None:
         super().__init__()
         self._take = take
 
@@ -60,7 +60,7 @@ class Parent(End):
     acknowledged a revision.
     """
 
-    def __init__(self, count: Callable[[int, int], None], linked: list["Parent"]) -> None:
+    def __init__(self, count: Callable[[int, int], None], linked: list[Parent]) -> None:
         super().__init__()
         self._count = count
         self._linked = linked

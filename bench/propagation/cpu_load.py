@@ -52,7 +52,7 @@ class Watch:
         others_s = busy_s() - self._busy - own_s
         return min(1.0, max(0.0, others_s / ((time.monotonic() - self._began) * _CORES)))
 
-    def begin(self, made: running_system.Stand) -> "Watch":
+    def begin(self, made: running_system.Stand) -> Watch:
         """Record the CPU time that the system's processes have used so far, so that it is excluded from the
         measurement. Return this watch.
         """

@@ -269,7 +269,7 @@ class _Joining:
                     await self._connect(agent, number)
                     if await agent.welcomed:
                         return
-                except (OSError, errors.IdentityError):  # an IC that still receives its first objects is slow
+                except OSError, errors.IdentityError:  # an IC that still receives its first objects is slow
                     pass
                 await asyncio.sleep(RETRY_S)
 

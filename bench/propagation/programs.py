@@ -68,7 +68,7 @@ class Program:
         try:
             self._process.stdin.write(msgspec.json.encode(question) + b"\n")
             await self._process.stdin.drain()
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             raise FailedError(f"{self.name} exited unexpectedly", hint=self.tail()) from None
         return await self.hear(timeout_s)
 
@@ -89,7 +89,7 @@ class Program:
         with contextlib.suppress(ProcessLookupError):
             self._process.send_signal(signal.SIGTERM)
 
-    def weight(self) -> "Weight":
+    def weight(self) -> Weight:
         """Return the process's CPU seconds and memory so far, or zeros after it has exited."""
         cpu_ns = 0
         root = pathlib.Path(f"/proc/{self.pid}")
@@ -97,7 +97,7 @@ class Program:
             for task in (root / "task").iterdir():
                 cpu_ns += int((task / "schedstat").read_text().split()[0])
             pages = int((root / "statm").read_text().split()[1])
-        except (OSError, IndexError):
+        except OSError, IndexError:
             return Weight(0.0, 0)
         return Weight(cpu_ns / 1e9, pages * _PAGE_BYTES)
 

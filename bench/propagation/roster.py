@@ -24,7 +24,7 @@ ADDRESS = "127.0.0.1"
 MIC = names.ServerName("master")
 MIC_ID = names.ServerId("id-master")
 _CENTRE = names.SiteName("centre")
-_Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
+_Authority = authority.Authority  # a field hides the module of its name
 
 
 class Roster(msgspec.Struct, frozen=True):

@@ -77,7 +77,7 @@ def entrants(
 
 async def run(
     wish: RunParameters, systems: Sequence[running_system.System], report: Tell
-) -> AsyncGenerator[results.Result | results.Missing, None]:
+) -> AsyncGenerator[results.Result | results.Missing]:
     """Run the benchmark, and yield the results as they arrive.
 
     If a compared system fails, it is reported and omitted from then on. A failure of Tiercast raises
@@ -125,7 +125,7 @@ def _series(parameters: RunParameters, root: pathlib.Path) -> Series:
 
 async def _run_system(
     parameters: RunParameters, system: running_system.System, turn: int, series: Series, report: Tell
-) -> AsyncGenerator[results.Result, None]:
+) -> AsyncGenerator[results.Result]:
     """Start, measure and stop one system."""
     testbed = running_system.Stand()
     with tempfile.TemporaryDirectory(
@@ -158,7 +158,7 @@ async def _measure_revisions(
     testbed: running_system.Stand,
     part: tuple[str, int, Sequence[workload.Published]],
     report: Tell,
-) -> AsyncGenerator[results.Result, None]:
+) -> AsyncGenerator[results.Result]:
     change, turn, documents = part
     watch = cpu_load.Watch().begin(testbed)
     result: list[tuple[int, running_system.Measured]] = []

@@ -8,14 +8,13 @@ import asyncio
 import itertools
 import pathlib
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from bench.lines import model
 from bench.propagation import programs, workload
 
-T = TypeVar("T")
 PUBLISHER = "publisher"
 AGENTS = "agents"
 WITH_GUARANTEES = ("tiercast", "etcd", "nats", "nats-leaf")
@@ -75,7 +74,7 @@ class System(Protocol):
         """Return why this system cannot run here, or an empty string if it can."""
         ...
 
-    async def start(self, order: Order, stand: "Stand") -> None:
+    async def start(self, order: Order, stand: Stand) -> None:
         """Start the system's programs, and add each to `stand` immediately. Raises `FailedError` if one of them
         fails.
         """
@@ -187,7 +186,7 @@ class Stand:
             return None
         return int((await self.publisher.ask({"rested": True}))["commits"])
 
-    async def served(self, act: Coroutine[Any, Any, T]) -> T:
+    async def served[T](self, act: Coroutine[Any, Any, T]) -> T:
         """Await `act` and return its result. Raises `FailedError` immediately if one of the system's server
         processes exits in the meantime, for example because its port is in use.
         """

@@ -7,7 +7,6 @@ import shutil
 import statistics
 import tempfile
 from collections.abc import Coroutine, Iterator, Sequence
-from typing import TypeVar
 
 import click
 import msgspec
@@ -16,8 +15,6 @@ from bench import showing
 from bench.propagation import cpu_load
 from bench.store import counting, etcd, failover, figures, load, ours, weight
 from tiercast_core.host import event_loop
-
-T = TypeVar("T")
 
 QUESTIONS = ("puts", "failover", "pause", "memory")
 
@@ -98,7 +95,7 @@ def store(  # noqa: PLR0913 one for each option
             _show(rows)
 
 
-def _run(question: Coroutine[object, object, T]) -> T:
+def _run[T](question: Coroutine[object, object, T]) -> T:
     """Run a coroutine on the same kind of event loop that Tiercast's processes use, and return its result."""
     event_loop.tune_garbage_collection()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:

@@ -88,7 +88,7 @@ def metric(port: int, name: str) -> float | None:
     try:
         with urllib.request.urlopen(f"http://{ours.HOST}:{port}/metrics", timeout=METRICS_S) as answer:
             lines = answer.read().decode().splitlines()
-    except (OSError, urllib.error.URLError):
+    except OSError, urllib.error.URLError:
         return None
     return next((float(line.split()[-1]) for line in lines if line.startswith(f"{name} ")), None)
 

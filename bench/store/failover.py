@@ -197,7 +197,7 @@ class _Writers:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     await self._system.put(first, member, key)
-            except (OSError, TimeoutError, errors.TiercastError, etcd.RefusedError):
+            except OSError, TimeoutError, errors.TiercastError, etcd.RefusedError:
                 member = (member + 1) % MEMBERS
                 await asyncio.sleep(0.005)
                 continue

@@ -140,7 +140,7 @@ class Group:
                     return await link.query_status()
                 finally:
                     await link.close()
-        except (OSError, TimeoutError, errors.TiercastError):
+        except OSError, TimeoutError, errors.TiercastError:
             return None
 
     async def agreed(self, request: Sequence[str]) -> str:

@@ -112,7 +112,7 @@ class Service:
                 task = asyncio.get_running_loop().create_task(self._answer(request, writer))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
     async def _answer(self, request: Request, writer: asyncio.StreamWriter) -> None:
@@ -219,7 +219,7 @@ class Remote:
                 answer = self._waiting.get(reply.number)
                 if answer is not None and not answer.done():
                     answer.set_result(reply)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             self._writer.close()

@@ -90,7 +90,7 @@ async def pause(base: pathlib.Path) -> Pause:
     return Pause(size >> 20, tuple(took), tuple(stalls), quiet)
 
 
-async def _stall(during: "asyncio.Future[None]") -> float:
+async def _stall(during: asyncio.Future[None]) -> float:
     """Monitor the event loop until the future `during` completes, and return the longest stall in milliseconds."""
     worst = 0.0
     while not during.done():

@@ -72,7 +72,7 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
         """
         return (self.names, self.labels), *self.others
 
-    def union(self, other: "Sites") -> "Sites":
+    def union(self, other: Sites) -> Sites:
         """Return the union of two site limits, which allows every site that either limit allows."""
         first, *others = dict.fromkeys((*self.choices, *other.choices))
         return Sites(*first, tuple(others))
@@ -203,13 +203,13 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
             is_demoted,
         )
 
-    def with_rights(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
+    def with_rights(self, rank: Rank, sites: Sites | None = None) -> TokenRecord:
         """Return a copy of the token's record, updated for the account's new access role (`rank`) and site limit
         (`sites`). The token's access role never rises above its `cap`.
         """
         return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
 
-    def renewed(self, wall: float) -> "TokenRecord":
+    def renewed(self, wall: float) -> TokenRecord:
         """Return a copy of the record that is valid for its original lifetime from now on."""
         return msgspec.structs.replace(self, made=wall, expires=wall + self.expires - self.made)
 

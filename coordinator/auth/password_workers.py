@@ -6,7 +6,6 @@ full, callers are told to retry later.
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import anyio
 import anyio.to_thread
@@ -16,8 +15,6 @@ from tiercast import errors
 from tiercast.common import limits
 from tiercast_core import effects
 from tiercast_core.trust import passwords
-
-_Result = TypeVar("_Result")
 
 
 class TooManyAttemptsError(errors.TiercastError):
@@ -47,7 +44,7 @@ class PasswordWorkers:
         """Return whether a password matches a stored hash. Raises `TooManyAttemptsError` if the queue is full."""
         return await self._run(lambda: passwords.matches(password, stored, self._cost))
 
-    async def _run(self, work: Callable[[], _Result]) -> _Result:
+    async def _run[Result](self, work: Callable[[], Result]) -> Result:
         with self._queue_slot():
             return await anyio.to_thread.run_sync(work, limiter=self._threads)
 

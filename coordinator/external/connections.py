@@ -36,7 +36,7 @@ def tls_context(ca_pem: str) -> ssl.SSLContext:
     try:
         certificates = pem.certificates(ca_pem.encode()) if ca_pem else None
         context = ssl.create_default_context(cadata=certificates)
-    except (errors.UsageError, ssl.SSLError, ValueError):
+    except errors.UsageError, ssl.SSLError, ValueError:
         raise InvalidCaError("the configured CA is not a valid certificate") from None
     # Python 3.13 changed both defaults. A CA that curl accepts must work on every coordinator.
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN

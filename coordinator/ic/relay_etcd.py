@@ -128,7 +128,7 @@ class RelayEtcd:
         if self._pair is None or not had_none:
             await anyio.sleep(pause_s)
 
-    def _tls(self) -> "listener.Tls":
+    def _tls(self) -> listener.Tls:
         from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra
 
         assert self._pair is not None

@@ -91,7 +91,7 @@ class Shortcut:
         """
         access: operations.Access | None = None
 
-        def finish(revision: "int | None") -> None:  # quoted, so that no request builds the union
+        def finish(revision: int | None) -> None:  # quoted, so that no request builds the union
             if not revision and access is not None:
                 access.refund()
             on_finished(revision)

@@ -3,6 +3,7 @@
 import collections
 import itertools
 from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 
@@ -113,7 +114,7 @@ def list_values(
             continue
         item = key_access.to_api_item(port.KeyValue(b"", *msgspec.structs.astuple(entry)[1:]))
         section = own.sources[name] if name in own.values else ""
-        yield site_values.Value(**msgspec.structs.asdict(item) | {"key": key, "section": section})
+        yield site_values.Value(**dict[str, Any](msgspec.structs.asdict(item), key=key, section=section))
 
 
 def _differences(content: evaluation.FolderState, table: site_table.Table) -> Iterator[site_values.Difference]:

@@ -42,7 +42,7 @@ class Schema:
             )
         return self.prepared
 
-    def equals(self, other: "Schema") -> bool:
+    def equals(self, other: Schema) -> bool:
         """Return whether two valid schemas differ at most in their layout and in the order of names."""
         return len({msgspec.json.encode(msgspec.json.decode(one.text), order="sorted") for one in (self, other)}) == 1
 

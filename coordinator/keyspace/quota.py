@@ -288,7 +288,7 @@ class Usage:
             "the coordinator is still counting the keys under /kv/", hint="try again shortly"
         )
 
-    async def reserve(self, puts: dict[bytes, int], history: history_recorder.Growth = NO_GROWTH) -> "Reservation":
+    async def reserve(self, puts: dict[bytes, int], history: history_recorder.Growth = NO_GROWTH) -> Reservation:
         """Reserve quota for a write, after which the caller must call `release`. `puts` maps each key to the size
         of its value.
 
@@ -303,9 +303,7 @@ class Usage:
             await self.wait_until_counted()  # the count may be about to include a write that has freed space
         return self._reserve(puts, history)
 
-    def try_reserve(
-        self, key: bytes, value: bytes, history: history_recorder.Growth = NO_GROWTH
-    ) -> "Reservation | None":
+    def try_reserve(self, key: bytes, value: bytes, history: history_recorder.Growth = NO_GROWTH) -> Reservation | None:
         """Like `reserve` for one put, but raises `NoSpaceError` instead of waiting. Return None if the put replaces a
         value that is at least as large, and therefore needs no reservation.
         """
@@ -315,7 +313,7 @@ class Usage:
             raise errors.NoSpaceError("the keys under /kv/ are still being counted")
         return self._reserve({key: len(value)}, history)
 
-    def _reserve(self, puts: dict[bytes, int], history: history_recorder.Growth) -> "Reservation":
+    def _reserve(self, puts: dict[bytes, int], history: history_recorder.Growth) -> Reservation:
         added, (new_keys, growth) = {}, history
         for key, size in puts.items():
             if key.startswith(state_keys.KV_SECTIONS):
@@ -355,7 +353,7 @@ class Usage:
             advice = "delete keys, or attach them to leases so that they expire"
         return f"{advice}; configuration changes are not affected"
 
-    def release(self, held: "Reservation") -> None:
+    def release(self, held: Reservation) -> None:
         """End a quota reservation. If something was written, the space stays reserved until the usage count
         includes that write.
         """

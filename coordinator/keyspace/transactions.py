@@ -11,7 +11,7 @@ import functools
 import hashlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import anyio
 import msgspec
@@ -42,8 +42,6 @@ from tiercast_core import effects, names
 from tiercast_core.document import model, published_keys, topology, upward_keys
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.support import rate_limit
-
-T = TypeVar("T")
 
 TRIES = 8  # attempts for a transaction whose keys other clients change concurrently
 LOCAL_WRITES = 256  # concurrent writes without request ids; a change of the configuration may have to wait for them
@@ -234,7 +232,7 @@ class Keyspace:
             conditions += (commands.Compare(key, _CREATE, _EQUAL, 0),)
             operations += commands.Put(key, b"1" + digest, lease), commands.Delete(session.key)
 
-        def finish(result: "port.TxnResult | None") -> None:  # quoted, so that no request builds the union
+        def finish(result: port.TxnResult | None) -> None:  # quoted, so that no request builds the union
             revision = result.revision if result is not None and result.succeeded else 0
             self.started_puts -= 1
             if result is None:
@@ -332,7 +330,7 @@ class Keyspace:
                     msgspec.structs.replace(arguments, compare=(condition, *arguments.compare), is_guarded=True),
                     request,
                 )
-            except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+            except errors.UnknownOutcomeError, anyio.get_cancelled_exc_class():
                 self.fence.note_unknown_outcome(is_guarded=True)
                 raise
             has_records = any(one.key.startswith(owned_folders.RECORDS) for one in arguments.success)
@@ -380,7 +378,7 @@ class Keyspace:
                 raise leadership.deposed_error()  # the only condition was that the term has not ended
             reservation.revision = result.revision if puts else 0
             self._committed_at = self._clock.monotonic()
-        except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+        except errors.UnknownOutcomeError, anyio.get_cancelled_exc_class():
             self.fence.note_unknown_outcome()
             raise
         finally:
@@ -401,7 +399,7 @@ class Keyspace:
         failure: tuple[commands.Put, ...] = ()
         if arguments.failure:
             failure, other = self.history.record(arguments.failure, arguments.author, wall)
-            growth = history_recorder.Growth(*map(max, growth, other))
+            growth = history_recorder.Growth(*map(max, growth, other, strict=False))
         if not success and not failure:
             return arguments, growth
         fingerprint = _fingerprint(arguments) if is_repeatable else b""  # a repetition gets other records
@@ -464,7 +462,7 @@ class Keyspace:
                 end = self.store.revoke if account or self.external is None else self.external.expire
                 await self._await_as_leader(end(lease, (self._leadership.guard,)))
 
-    async def _await_as_leader(self, act: Awaitable[T]) -> T:
+    async def _await_as_leader[T](self, act: Awaitable[T]) -> T:
         try:
             return await act
         except errors.ConflictError as error:
@@ -599,7 +597,7 @@ class Keyspace:
                 return record.result(known)
             result = await self._run_branches(arguments, record)
             stored = not result.repeated
-        except (errors.UnknownOutcomeError, anyio.get_cancelled_exc_class()):
+        except errors.UnknownOutcomeError, anyio.get_cancelled_exc_class():
             stored = True
             raise
         finally:

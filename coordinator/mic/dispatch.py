@@ -2,7 +2,6 @@
 
 import importlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -28,7 +27,6 @@ _SHOW_PRESENCE = frozenset({
 })  # fmt: skip
 """The views that show servers as offline. The metrics are not among them, because a slow scrape counts as an outage."""
 
-_Request = TypeVar("_Request", bound=msgspec.Struct)
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
 """A handler that takes the request as JSON and returns the response, or raises `TiercastError`."""
 Handler = Callable[[context.RequestContext, context.Caller, msgspec.Struct], Awaitable[msgspec.Struct]]
@@ -61,7 +59,7 @@ def _verb(route: routes.Route) -> Verb:
     return done
 
 
-def decode(body: bytes, kind: type[_Request]) -> _Request:
+def decode[Request: msgspec.Struct](body: bytes, kind: type[Request]) -> Request:
     """Decode the JSON of a request. Raises `UsageError` if it is invalid."""
     try:
         request = msgspec.json.decode(body, type=kind)

@@ -10,7 +10,6 @@ import contextlib
 import functools
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import anyio
 import anyio.abc
@@ -73,7 +72,6 @@ _LOG = logs.Log("mic")
 
 
 Act = Callable[[Iterable[object]], None]
-_Answer = TypeVar("_Answer")
 
 
 async def _retire_keys(ctx: context.RequestContext) -> float:
@@ -408,17 +406,17 @@ class Mic:
 
         return await self.run_authorized(call, verb, act, over, may_presume=True)
 
-    async def run_authorized(  # noqa: PLR0913 two of them only spare reads
+    async def run_authorized[Answer](  # noqa: PLR0913 two of them only spare reads
         self,
         call: base.Call,
         verb: str,
-        act: Callable[[context.RequestContext, context.Caller], Awaitable[_Answer]],
+        act: Callable[[context.RequestContext, context.Caller], Awaitable[Answer]],
         over: str | None = messages.ChildKind.WS,
         certified: str = "",
         *,
         is_ordered: bool = False,
         may_presume: bool = False,
-    ) -> _Answer:
+    ) -> Answer:
         """Authenticate a request by its token, check the caller's permission for the operation `verb`, and then
         call `act`. A denial is recorded in the audit log.
 
@@ -434,7 +432,7 @@ class Mic:
         )
         mutates = False
 
-        async def attempt() -> _Answer:
+        async def attempt() -> Answer:
             nonlocal caller, mutates
             caller, route = anonymous, permissions.route(verb, over)
             mutates = route.mutates and not route.frequent

@@ -10,7 +10,7 @@ state in memory and the connections to the servers, and commits changes.
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import anyio.to_thread
@@ -45,8 +45,7 @@ _DETAIL_BYTES = 480  # keeps an audit entry below limits.AUDIT_ENTRY_BYTES
 BODIES_SERVED = 4  # documents kept as bases for deltas: the active one and its predecessors
 LARGE_BYTES = 64 * 1024  # from this size on, work on a document runs in a thread
 _LOG = logs.Log("mic")
-_Component = TypeVar("_Component")
-_Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
+_Authority = authority.Authority  # a field hides the module of its name
 _Convergence = convergence.Convergence
 
 
@@ -211,7 +210,7 @@ class RequestContext:
     # --- state ----------------------------------------------------------------------------------------------------
 
     @property
-    def root(self) -> "RequestContext":
+    def root(self) -> RequestContext:
         """The context of the whole system, even in the view of a track."""
         return self
 
@@ -220,7 +219,7 @@ class RequestContext:
         """The progress of the servers. Unlike `master.convergence`, it is limited to the applications of a view."""
         return self.master.convergence
 
-    def component(self, kind: type[_Component]) -> _Component:
+    def component[Component](self, kind: type[Component]) -> Component:
         """Return this coordinator's single instance of a class, and create the instance on first use.
 
         A module that needs to keep state in memory defines its own class for that state and obtains the instance
@@ -229,7 +228,7 @@ class RequestContext:
         """
         if kind not in self._components:
             self._components[kind] = kind()
-        instance: _Component = self._components[kind]
+        instance: Component = self._components[kind]
         return instance
 
     def views_changed(self) -> None:

@@ -6,7 +6,7 @@ are part of the protocol and must not change.
 """
 
 import re
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 
@@ -23,7 +23,6 @@ _ANY_OUTPUT = re.compile(rf'{_INTRODUCTION}|"said":\["'.encode())
 _STATUS_FIELDS = frozenset(
     {"reason", "detail", "waits", "message", "problem", "cause", "postponed", "waits_for", "notes"}
 )
-_Value = TypeVar("_Value")
 
 
 def is_hidden(ctx: context.RequestContext, caller: context.Caller) -> bool:
@@ -35,11 +34,11 @@ def is_hidden(ctx: context.RequestContext, caller: context.Caller) -> bool:
     return False
 
 
-def visible_part(ctx: context.RequestContext, caller: context.Caller, response: _Value) -> _Value:
+def visible_part[Value](ctx: context.RequestContext, caller: context.Caller, response: Value) -> Value:
     """Return the response unchanged if the caller may read logs, and without program output otherwise."""
     # Searching the encoded response is much faster than visiting the status of thousands of servers.
     if is_hidden(ctx, caller) and _ANY_OUTPUT.search(msgspec.json.encode(response)):
-        return cast("_Value", without_output(response))
+        return cast("Value", without_output(response))
     return response
 
 

@@ -11,7 +11,7 @@ Invariants:
 import itertools
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import anyio
 import msgspec
@@ -20,7 +20,6 @@ from tiercast import errors
 from tiercast.common import limits
 from tiercast_core import effects, names, program
 from tiercast_core.propagation import master, operations
-from tiercast_core.propagation.operations import Request, Response
 from tiercast_core.propagation.parent import requests
 from tiercast_core.propagation.protocol import messages, orders
 from tiercast_core.trust import signing
@@ -30,11 +29,10 @@ DETAIL_CHARACTERS = 200
 
 Peer = names.ServerId | names.LinkId
 """A server agent by its server's id, or a site relay by its connection."""
-Signed = Callable[[names.ServerId, int, orders.CommandSequenceNumber], Request]
+type Signed[Request] = Callable[[names.ServerId, int, orders.CommandSequenceNumber], Request]
 """Builds a signed request from its first three fields, as in `functools.partial(orders.Order, role=role)`."""
 Authority = Callable[[], tuple[signing.Signer, int, int] | None]
 """Returns the signer, the generation and the leadership term, or None if this coordinator is not the leader."""
-_Key = TypeVar("_Key")
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -92,7 +90,7 @@ class Failure(msgspec.Struct, frozen=True):
         return errors.ProtocolError(f"{server} responded with the unexpected error {self.detail or code}")
 
 
-class SharedRequest(Generic[Request]):
+class SharedRequest[Request]:
     """Wraps a signed request that names several servers, so that it is built and signed only once."""
 
     def __init__(self, build: Signed[Request]) -> None:
@@ -151,7 +149,7 @@ class ServerRequests:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def call(
+    async def call[Request, Response](
         self,
         operation: operations.Operation[Request, Response],
         peer: Peer,
@@ -163,7 +161,7 @@ class ServerRequests:
             raise response.error
         return response
 
-    async def try_call(
+    async def try_call[Request, Response](
         self,
         operation: operations.Operation[Request, Response],
         peer: Peer,
@@ -176,13 +174,13 @@ class ServerRequests:
             await self._exchange(call, operation, peer, request)
         return self._response(call, operation, peer)
 
-    async def call_each(
+    async def call_each[Key, Request, Response](
         self,
         operation: operations.Operation[Request, Response],
-        targets: Mapping[_Key, tuple[Peer, Request | Signed[Request]]],
+        targets: Mapping[Key, tuple[Peer, Request | Signed[Request]]],
         within_s: float | None = None,
-        times: dict[_Key, tuple[float, float]] | None = None,
-    ) -> dict[_Key, Response | Failure]:
+        times: dict[Key, tuple[float, float]] | None = None,
+    ) -> dict[Key, Response | Failure]:
         """Send many requests concurrently, and return the response or the failure of each one under its key. A
         request that could not be sent within `within_s` seconds fails as `busy`.
 
@@ -193,7 +191,7 @@ class ServerRequests:
             async with anyio.create_task_group() as tasks:
                 for key, (peer, request) in targets.items():
                     tasks.start_soon(self._exchange, calls[key], operation, peer, request)
-        responses: dict[_Key, Response | Failure] = {}
+        responses: dict[Key, Response | Failure] = {}
         for key, call in calls.items():
             response = self._response(call, operation, targets[key][0])
             responses[key] = response
@@ -214,7 +212,7 @@ class ServerRequests:
         own = None if facts is None else facts.ack
         return own if facts is not None and facts.links else self._machine.sightings.ack(server) or own
 
-    async def _exchange(
+    async def _exchange[Request](
         self,
         call: _Call,
         operation: operations.Operation[Request, Any],
@@ -260,7 +258,7 @@ class ServerRequests:
     def _route(self, peer: Peer) -> names.LinkId | None:
         return self._machine.route_to(peer) if isinstance(peer, str) else peer
 
-    def _encode(
+    def _encode[Request](
         self, operation: operations.Operation[Request, Any], peer: Peer, request: Request | Signed[Request]
     ) -> bytes | None:
         """Encode a request. Return None if the request must be signed and cannot be, because the server has not
@@ -282,7 +280,9 @@ class ServerRequests:
             request.encoded = data
         return data
 
-    def _response(self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer) -> Response | Failure:
+    def _response[Response](
+        self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer
+    ) -> Response | Failure:
         code, data = call.result
         if not code:
             try:

@@ -5,7 +5,6 @@ coordinator's own context, the *root*, which also carries out every change.
 """
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from coordinator.request import context
 from coordinator.state import rollout_progress
@@ -16,7 +15,6 @@ from tiercast_core.document import model
 from tiercast_core.propagation import convergence, master
 from tiercast_core.trust import authority
 
-_Component = TypeVar("_Component")
 _Convergence = convergence.Convergence  # a property hides the module of its name
 
 
@@ -64,7 +62,7 @@ class TrackContext(context.RequestContext):
     def convergence(self) -> _Convergence:
         return self.master.convergence.for_applications(self.applications)
 
-    def component(self, kind: type[_Component]) -> _Component:
+    def component[Component](self, kind: type[Component]) -> Component:
         is_per_track = getattr(kind, "is_per_track", False)
         return super().component(kind) if is_per_track else self._root.component(kind)
 

@@ -32,7 +32,7 @@ class ProjectedTarget(mirror.SignedTarget, frozen=True):
         assert not self.raw, "a signature covers only the target of the whole system"
 
     @classmethod
-    def from_content(cls, content: objects.Target) -> "ProjectedTarget":
+    def from_content(cls, content: objects.Target) -> ProjectedTarget:
         return cls(b"", content)
 
 

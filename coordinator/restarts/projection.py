@@ -196,13 +196,13 @@ class Revisions:
         self._application = ""
         self._newest: tuple[model.Document, ...] = ()
 
-    def of_application(self, application: str, *newest: model.Document) -> "Revisions":
+    def of_application(self, application: str, *newest: model.Document) -> Revisions:
         """Return a view that compares only one application's roles, as the `newest` documents assign them."""
         view = copy.copy(self)
         view._application, view._newest = application, newest  # noqa: SLF001 the same class
         return view
 
-    def reuse(self, earlier: "Revisions") -> None:
+    def reuse(self, earlier: Revisions) -> None:
         """Take over the documents and comparisons that `earlier` has for the revisions in `digests`."""
         needed = set(self.digests.values())
         self.documents = {key: one for key, one in earlier.documents.items() if key in needed} | self.documents

@@ -2,14 +2,11 @@
 
 import itertools
 from collections.abc import Collection, Sequence
-from typing import TypeVar
 
 from coordinator.request import context, tracks
 from tiercast.common import limits
 from tiercast_core import names
 from tiercast_core.propagation.protocol import objects
-
-_Text = TypeVar("_Text", bound=str)
 
 
 def hold(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> objects.HeldServers:
@@ -22,7 +19,7 @@ def share_bytes(ctx: context.RequestContext) -> int:
     return limits.LISTED_BYTES // (len(tracks.application_names(ctx.root.state)) + 1)
 
 
-def fitting_prefix(ctx: context.RequestContext, entries: Sequence[_Text]) -> Sequence[_Text]:
+def fitting_prefix[Text: str](ctx: context.RequestContext, entries: Sequence[Text]) -> Sequence[Text]:
     """Return as many entries of a plain list as fit into its share of the target."""
     share = share_bytes(ctx)
     sizes = itertools.accumulate(len(entry) + 2 for entry in entries)

@@ -16,7 +16,7 @@ def from_document(context: role.Context, body: bytes) -> tuple[str, ...]:
         return ()
     try:
         expanded = site_reader.read(body, context.server)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return ()
     placed = expanded.roles.get(context.role)
     if placed is None or placed.server != context.server:

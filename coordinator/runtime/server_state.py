@@ -147,7 +147,7 @@ def with_current_certificate(local_state: ServerState, trust: mirror.SignedTrust
     """
     try:
         keys, old = authority.Authority.load(local_state.root), local_state.identity
-    except (errors.NotFoundError, errors.DamagedError):
+    except errors.NotFoundError, errors.DamagedError:
         return local_state
     ranks = {root.strip(): rank for rank, root in enumerate(trust.content.roots, 1)}
     if ranks.get(keys.ca_pem.strip(), 0) <= ranks.get(old.ca_pem.strip(), 0):

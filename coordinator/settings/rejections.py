@@ -21,7 +21,7 @@ class Program(NamedTuple):
     replica_set: str
 
     @classmethod
-    def of(cls, ack: readers.Ack) -> "Program":
+    def of(cls, ack: readers.Ack) -> Program:
         return cls(ack.prefix, ack.program, ack.turn.name if ack.turn else "")
 
 

@@ -1,7 +1,6 @@
 """Checks what programs report about their secrets, and finds the current state of those secrets."""
 
 import contextlib
-import os
 from collections.abc import Iterable
 
 import anyio.lowlevel
@@ -13,6 +12,7 @@ from coordinator.secrets import reading
 from tiercast import errors
 from tiercast.api import readers
 from tiercast_core.propagation.keys import reader_table
+from tiercast_core.support import prefixes
 
 VERSIONS_BYTES = 4096  # of one report, because the table keeps thousands of them for each account
 
@@ -25,7 +25,7 @@ def check(person: accounts.Person, ack: readers.Ack) -> readers.Ack:
     if (used := ack.secrets) is None:
         if not (revealed := [one.prefix for one in person.scopes if one.area == scopes.REVEAL]):
             return ack
-        used = readers.SecretsInUse(prefix=os.path.commonprefix(revealed), state="")  # noqa: RUF071 these are no paths
+        used = readers.SecretsInUse(prefix=prefixes.common(revealed), state="")
     else:
         reading.check_may_read(person, used.prefix)
         if len(msgspec.json.encode(used.versions)) <= VERSIONS_BYTES:

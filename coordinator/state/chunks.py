@@ -4,11 +4,11 @@ Invariant: `join(split(prefix, data)) == data`. Missing, unrelated or oversized 
 """
 
 from collections.abc import Iterable
+from compression import zstd
 
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.common import limits, redaction
-from tiercast_core.support import zstd
 
 _LEVEL = 1  # an apply waits for the compression
 

@@ -19,7 +19,8 @@ Runs = tuple[jobs.PastRun, ...]
 def to_past_run(server: str, run: job_messages.Run, last_lines: str = "") -> jobs.PastRun:
     """Return the history's record of a run. The sizes are limited, whatever the server has reported."""
     parameters = {name[:64]: value for name, value in list(run.parameters.items())[: limits.JOB_PARAMETERS]}
-    fields = msgspec.structs.asdict(run) | {"parameters": job_messages.shorten_parameters(parameters)}
+    fields = msgspec.structs.asdict(run)
+    fields["parameters"] = job_messages.shorten_parameters(parameters)
     return jobs.PastRun(**fields, server=server, last_lines=job_messages.last_lines(last_lines))
 
 

@@ -81,7 +81,7 @@ async def server_display_name(store: port.Store, server: names.ServerId) -> str:
         return server
     try:
         return objects.decode_admission(signing.decode_envelope(item.value).payload).name
-    except (errors.SignatureError, msgspec.DecodeError):
+    except errors.SignatureError, msgspec.DecodeError:
         return server  # the coordinator that becomes the leader reports the damage
 
 
@@ -129,7 +129,7 @@ class Leadership:
         """The cancel scope of the current wait for the store."""
 
     @classmethod
-    async def acquire(cls, store: port.Store, means: LeadershipEnv) -> "Leadership":
+    async def acquire(cls, store: port.Store, means: LeadershipEnv) -> Leadership:
         """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
         Raises `LeadershipHeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing

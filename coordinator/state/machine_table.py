@@ -83,7 +83,7 @@ class MachineFactsTable:
             for disk in facts.disks
         )
         reading = machine_facts.Reading(
-            **msgspec.structs.asdict(facts) | {"disks": disks},
+            **msgspec.structs.asdict(msgspec.structs.replace(facts, disks=disks)),
             received=received,
             clock_offset_s=round(facts.now - (sent + received) / 2, 3),
             clock_error_s=round(abs(received - sent) / 2, 3),

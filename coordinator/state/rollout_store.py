@@ -2,8 +2,6 @@
 of a migration in progress.
 """
 
-from typing import TypeVar
-
 import msgspec
 
 from coordinator.state import keys, migrations, records, rollout_record, rollout_summaries
@@ -11,8 +9,6 @@ from coordinator.store import commands, port
 from tiercast_core.propagation.protocol import objects
 
 ENDED_BY_OLDER = "a coordinator of an older version replaced or withdrew the revision"
-
-_Value = TypeVar("_Value")
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +51,7 @@ class Latest(msgspec.Struct, frozen=True):
         """The migration in progress."""
         return None if self.in_progress is None else self.in_progress.migration
 
-    def with_record(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> "Latest":
+    def with_record(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> Latest:
         """Return a copy with the rollout record replaced and the summaries updated. A migration in progress keeps
         its documents unless new documents are given.
         """
@@ -96,7 +92,7 @@ async def _load_owed_releases(store: port.Reader, target: objects.Target) -> tup
     return tuple(sorted(current, key=lambda record: record.own_revision))
 
 
-async def _read(store: port.Reader, key: bytes, decoder: msgspec.msgpack.Decoder[_Value]) -> _Value | None:
+async def _read[Value](store: port.Reader, key: bytes, decoder: msgspec.msgpack.Decoder[Value]) -> Value | None:
     item = await store.get(key)
     return None if item is None else decoder.decode(item.value)
 

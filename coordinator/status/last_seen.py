@@ -6,7 +6,6 @@ leader uses the data only as history, never as the state of a connected server.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import anyio
 import msgspec
@@ -26,7 +25,6 @@ _REST = (
     50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
 )
 SITE_BYTES = 1024 * 1024  # the stored state of one site, which is rewritten often
-_Ack = TypeVar("_Ack", messages.AckState, messages.ApplicationAck)
 _FRAME_BYTES = 64  # of msgpack around all rows of a site
 _KEY_BYTES = 5  # of msgpack around the id of a server
 
@@ -133,7 +131,7 @@ def _shorten_ack(ack: messages.AckState | None) -> messages.AckState | None:
     return _shortened(ack) if ack.roles or ack.code or ack.detail else ack
 
 
-def _shortened(ack: _Ack) -> _Ack:
+def _shortened[Ack: (messages.AckState, messages.ApplicationAck)](ack: Ack) -> Ack:
     if not (ack.roles or len(ack.code) > DETAIL_CHARACTERS or len(ack.detail) > DETAIL_CHARACTERS):
         return ack
     code, detail = ack.code[:DETAIL_CHARACTERS], wording.shorten(ack.detail, DETAIL_CHARACTERS)

@@ -8,7 +8,6 @@ import bisect
 import collections
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -32,7 +31,6 @@ _HARMLESS_CODES = frozenset({role_contract.EARLIER_RUN, role_contract.SETTINGS_P
 READY = "ready"
 LAST = "~"  # sorts after every site name: parked servers have none
 
-_Entry = TypeVar("_Entry")
 _Key = tuple[str, str, str]
 """The sort key of a list entry: its site, its server and its name."""
 
@@ -59,9 +57,9 @@ class _ServerEntry(msgspec.Struct, frozen=True, gc=False):
         return convergence.Sync.UNKNOWN if self.facts is None else self.facts.sync
 
 
-def _page(
-    entries: Sequence[_Entry], key: Callable[[_Entry], str], after: str, limit: int
-) -> tuple[Sequence[_Entry], str]:
+def _page[Entry](
+    entries: Sequence[Entry], key: Callable[[Entry], str], after: str, limit: int
+) -> tuple[Sequence[Entry], str]:
     """Return one page of the entries after the cursor, and the next cursor. `entries` must be sorted by `key`."""
     begin = bisect.bisect_right(entries, after, key=key) if after else 0
     end = begin + min(max(limit, 1), PAGE)
@@ -380,9 +378,9 @@ def _parse_cursor(after: str) -> _Key:
     return site, server, name
 
 
-def _paged(
-    rows: Iterator[_Entry], key: Callable[[_Entry], _Key], after: str, limit: int
-) -> tuple[tuple[_Entry, ...], str]:
+def _paged[Entry](
+    rows: Iterator[Entry], key: Callable[[Entry], _Key], after: str, limit: int
+) -> tuple[tuple[Entry, ...], str]:
     """Return the page of rows that follows the cursor `after`, and the cursor for the next page. `rows` is consumed
     lazily, so the rows beyond the page are not built.
     """

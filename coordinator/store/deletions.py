@@ -30,8 +30,8 @@ class Deletions(Sequence[port.Event]):
     @overload
     def __getitem__(self, index: int) -> port.Event: ...
     @overload
-    def __getitem__(self, index: slice) -> "Deletions": ...
-    def __getitem__(self, index: int | slice) -> "port.Event | Deletions":
+    def __getitem__(self, index: slice) -> Deletions: ...
+    def __getitem__(self, index: int | slice) -> port.Event | Deletions:
         if isinstance(index, slice):
             return Deletions(self.keys[index], self.revision)
         return event(self.keys[index], self.revision)
@@ -39,7 +39,7 @@ class Deletions(Sequence[port.Event]):
     def __iter__(self) -> Iterator[port.Event]:
         return (event(key, self.revision) for key in self.keys)
 
-    def with_prefix(self, prefix: bytes, *, exact: bool = False) -> "Deletions":
+    def with_prefix(self, prefix: bytes, *, exact: bool = False) -> Deletions:
         """Return the deletions of the keys that have the prefix, or with `exact`, of the key that equals it."""
         end_key = prefix + b"\0" if exact else commands.prefix_end(prefix)
         start = bisect_left(self.keys, prefix)

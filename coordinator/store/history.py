@@ -109,9 +109,9 @@ class History:
             if self._last[0] < (first := self._blocks[0]).revision:  # it would keep overwritten values in memory
                 self._last = first.revision, first.before
 
-    def prepend(self, earlier: "History") -> None:
+    def prepend(self, earlier: History) -> None:
         """Take over the changes of an earlier history, if that history ends exactly where this one begins."""
-        revision, blocks = earlier._revision, earlier._blocks  # noqa: SLF001 the same class
+        revision, blocks = earlier._revision, earlier._blocks
         if revision == self._blocks[0].revision:
             self._blocks[:0] = blocks
             self._size_bytes += sum(block.size_bytes for block in blocks)

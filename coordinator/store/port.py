@@ -10,15 +10,13 @@ Invariants:
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Protocol, Self, TypeVar, runtime_checkable
+from typing import Protocol, Self, runtime_checkable
 
 import msgspec
 
 from coordinator.store import commands
 from tiercast import errors
 from tiercast_core import names
-
-R = TypeVar("R")
 
 
 class KeyValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -315,7 +313,7 @@ class External(Protocol):
         """
         ...
 
-    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+    async def run_presuming[R](self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
         """Return the result of `act`, for which `get(key)` may return a remembered item. The first scan or transaction
         of `act` checks that item. If the key has changed, nothing is written, and `act` runs again with the new item.
         `act` must therefore have no other effect that matters before then.

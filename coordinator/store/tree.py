@@ -13,41 +13,39 @@ import itertools
 import operator
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Generic, TypeVar, final
+from typing import Final, final
 
 import msgspec
-
-V = TypeVar("V")
 
 FAN_OUT: Final = 32  # copying two lists of 32 pointers costs about as much as one more level
 DEFERRED_KEYS: Final = 16  # fewer keys are removed from a branch at once, which limits the nesting of `_Pruned`
 
 
 @final
-class _Leaf(msgspec.Struct, Generic[V], frozen=True):
+class _Leaf[V](msgspec.Struct, frozen=True):
     """A leaf of the B+ tree. Frequent operations test for it with `type`, because `isinstance` is slow for a struct."""
 
     keys: list[bytes]
     values: list[V]
 
 
-class _Branch(msgspec.Struct, Generic[V], frozen=True):
+class _Branch[V](msgspec.Struct, frozen=True):
     """An inner node of the B+ tree. `bounds[i]` separates two children: it is greater than every key in
     `children[i]`, and not greater than any key in `children[i + 1]`.
     """
 
     bounds: list[bytes]
-    children: list["_Node[V]"]
+    children: list[_Node[V]]
 
 
-class _Pruned(Generic[V]):
+class _Pruned[V]:
     """A branch of leaves without some of its keys. The leaves are copied on first use, so the cost of removing many
     scattered keys is spread over later operations. No reader can see the removed keys.
     """
 
     __slots__ = ("_content", "size")
 
-    def __init__(self, source: "_Branch[V] | _Pruned[V]", removed: tuple[bytes, ...], size: int) -> None:
+    def __init__(self, source: _Branch[V] | _Pruned[V], removed: tuple[bytes, ...], size: int) -> None:
         self._content: tuple[_Branch[V] | _Pruned[V], tuple[bytes, ...]] = source, removed
         """One attribute, because a thread that writes a snapshot may read the node at the same time."""
         self.size = size
@@ -57,10 +55,10 @@ class _Pruned(Generic[V]):
         return self._resolve().bounds
 
     @property
-    def children(self) -> list["_Node[V]"]:
+    def children(self) -> list[_Node[V]]:
         return self._resolve().children
 
-    def _resolve(self) -> "_Branch[V] | _Pruned[V]":
+    def _resolve(self) -> _Branch[V] | _Pruned[V]:
         source, removed = self._content
         if not removed:
             return source
@@ -70,10 +68,10 @@ class _Pruned(Generic[V]):
         return branch
 
 
-_Node = _Leaf[V] | _Branch[V] | _Pruned[V]
+type _Node[V] = _Leaf[V] | _Branch[V] | _Pruned[V]
 
 
-class Tree(Generic[V]):
+class Tree[V]:
     """An immutable ordered map. Its length is stored, so `len` takes constant time."""
 
     __slots__ = ("_root", "_size")
@@ -92,29 +90,29 @@ class Tree(Generic[V]):
         position = bisect_right(node.keys, key) - 1
         return node.values[position] if position >= 0 and node.keys[position] == key else None
 
-    def put(self, key: bytes, value: V) -> "Tree[V]":
+    def put(self, key: bytes, value: V) -> Tree[V]:
         return self.insert(key, value) if self.get(key) is None else self.replace(key, value)
 
-    def replace(self, key: bytes, value: V) -> "Tree[V]":
+    def replace(self, key: bytes, value: V) -> Tree[V]:
         """Return a tree in which a key that exists has a new value."""
         return Tree(_replace(self._root, key, value), self._size)
 
-    def insert(self, key: bytes, value: V) -> "Tree[V]":
+    def insert(self, key: bytes, value: V) -> Tree[V]:
         """Return a tree with a key that does not exist yet."""
         root = _insert(self._root, key, value)
         return Tree(_Branch([_first(root[1])], root) if isinstance(root, list) else root, self._size + 1)
 
-    def remove(self, key: bytes) -> "Tree[V]":
+    def remove(self, key: bytes) -> Tree[V]:
         """Return a tree without the key. If the key does not exist, return this tree."""
         return self if self.get(key) is None else self.remove_existing(key)
 
-    def remove_existing(self, key: bytes) -> "Tree[V]":
+    def remove_existing(self, key: bytes) -> Tree[V]:
         root = _remove(self._root, key)
         while isinstance(root, _Branch) and len(root.children) == 1:
             root = root.children[0]
         return Tree(root, self._size - 1)
 
-    def remove_all(self, keys: Sequence[bytes]) -> "Tree[V]":
+    def remove_all(self, keys: Sequence[bytes]) -> Tree[V]:
         """Return a tree without the keys, which must all exist and be in ascending order. This is far faster than
         removing the keys one by one.
         """
@@ -150,7 +148,7 @@ class Tree(Generic[V]):
         return _count(self._root, start, end) if start < end else 0
 
 
-def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
+def build[V](pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     """Build a tree from pairs whose keys are in strictly ascending order. Raises `ValueError` if the keys are not
     in that order.
     """
@@ -158,9 +156,9 @@ def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     return from_lists([key for key, _value in listed], [value for _key, value in listed])
 
 
-def from_lists(keys: list[bytes], values: list[V]) -> Tree[V]:
+def from_lists[V](keys: list[bytes], values: list[V]) -> Tree[V]:
     """Like `build`, for the keys and their values in separate lists. No Python code runs for a single key."""
-    if any(map(operator.ge, keys, itertools.islice(keys, 1, None))):
+    if any(map(operator.ge, keys, itertools.islice(keys, 1, None), strict=False)):
         raise ValueError("cannot build the tree: the keys are not in strictly ascending order")
     size = len(keys)
     level: list[_Node[V]] = [
@@ -172,7 +170,7 @@ def from_lists(keys: list[bytes], values: list[V]) -> Tree[V]:
     return Tree(level[0], size) if level else Tree()
 
 
-def _count(node: _Node[V], start: bytes, end: bytes) -> int:
+def _count[V](node: _Node[V], start: bytes, end: bytes) -> int:
     if isinstance(node, _Leaf):
         return bisect_left(node.keys, end) - bisect_left(node.keys, start)
     first, last = bisect_right(node.bounds, start), bisect_right(node.bounds, end)
@@ -180,19 +178,19 @@ def _count(node: _Node[V], start: bytes, end: bytes) -> int:
     return edges + sum(map(_size, node.children[first + 1 : last]))
 
 
-def _size(node: _Node[V]) -> int:
+def _size[V](node: _Node[V]) -> int:
     if isinstance(node, _Leaf):
         return len(node.keys)
     return node.size if isinstance(node, _Pruned) else sum(map(_size, node.children))
 
 
-def _first(node: _Node[V]) -> bytes:
+def _first[V](node: _Node[V]) -> bytes:
     while not isinstance(node, _Leaf):
         node = node.children[0]
     return node.keys[0]
 
 
-def _replace(node: _Node[V], key: bytes, value: V) -> _Node[V]:
+def _replace[V](node: _Node[V], key: bytes, value: V) -> _Node[V]:
     if type(node) is _Leaf:
         values = node.values.copy()
         values[bisect_left(node.keys, key)] = value
@@ -202,7 +200,7 @@ def _replace(node: _Node[V], key: bytes, value: V) -> _Node[V]:
     return _Branch(node.bounds, children)
 
 
-def _insert(node: _Node[V], key: bytes, value: V) -> _Node[V] | list[_Node[V]]:
+def _insert[V](node: _Node[V], key: bytes, value: V) -> _Node[V] | list[_Node[V]]:
     """Return a copy of the subtree `node` with a new key, or the two halves of that copy if it had to be split."""
     if type(node) is _Leaf:
         keys, values = node.keys.copy(), node.values.copy()
@@ -227,7 +225,7 @@ def _insert(node: _Node[V], key: bytes, value: V) -> _Node[V] | list[_Node[V]]:
     return [_Branch(bounds[: half - 1], children[:half]), _Branch(bounds[half:], children[half:])]
 
 
-def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
+def _remove[V](node: _Node[V], key: bytes) -> _Node[V] | None:
     """Return a copy of the node without the key, or None if the copy would be empty. Nodes with few keys are not
     merged.
     """
@@ -245,7 +243,7 @@ def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
     return _Branch([*node.bounds[:cut], *node.bounds[cut + 1 :]], children) if children else None
 
 
-def _remove_all(node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
+def _remove_all[V](node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
     """Like `_remove` for several sorted keys."""
     if isinstance(node, _Leaf):
         if len(keys) == len(node.keys):
@@ -261,7 +259,7 @@ def _remove_all(node: _Node[V], keys: tuple[bytes, ...]) -> _Node[V] | None:
     return _remove_from_children(node, keys)
 
 
-def _remove_from_children(node: _Branch[V] | _Pruned[V], keys: tuple[bytes, ...]) -> _Branch[V] | None:
+def _remove_from_children[V](node: _Branch[V] | _Pruned[V], keys: tuple[bytes, ...]) -> _Branch[V] | None:
     bounds, children = list(node.bounds), list(node.children)
     start = 0
     while start < len(keys):
@@ -277,7 +275,7 @@ def _remove_from_children(node: _Branch[V] | _Pruned[V], keys: tuple[bytes, ...]
     return _Branch(bounds, children)
 
 
-def _leaves(node: _Node[V], start: bytes) -> Iterator[tuple[_Leaf[V], int]]:
+def _leaves[V](node: _Node[V], start: bytes) -> Iterator[tuple[_Leaf[V], int]]:
     """Yield the leaves in order, starting with the one that may contain `start`. Each leaf comes with the
     position at which to start reading it.
     """

@@ -1,5 +1,5 @@
 # The image of the example application, which needs only the small client.
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.15-slim
 FROM ${BASE}
 
 COPY . /src

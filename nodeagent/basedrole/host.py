@@ -223,7 +223,7 @@ class Host:
                 if data := self._memory.read(name):
                     recalled.append(msgspec.json.decode(data, type=events.DesiredRole))
                     latest.append(msgspec.json.decode(data, type=events.StoredRole).latest)
-            except (OSError, msgspec.DecodeError):
+            except OSError, msgspec.DecodeError:
                 log.crashed("cannot read the last good parameters", file=name)
         self._inbox.appendleft(events.LastGoodLoaded(tuple(recalled), tuple(filter(None, latest))))
 

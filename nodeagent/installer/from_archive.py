@@ -1,8 +1,8 @@
 """The program that `python3 tiercast-VERSION.tar.zst` runs.
 
 Python cannot read zstd before version 3.14. The archive therefore ends with a frame that zstd skips and that Python
-runs as a zip application. The zip file contains this module, the installer and a decompressor: the C library if the
-release carries its own Python, and otherwise a Python module for each platform.
+runs as a zip application. The zip file contains this module, the installer and, if the release carries its own Python,
+zstd's C library. Any other release needs a Python that reads zstd.
 """
 
 from __future__ import annotations
@@ -67,11 +67,7 @@ def _open_decompressed(
         name = f"python/{platform.machine()}/lib/{LIBRARY}"
         library = inner.extract(name, scratch) if name in inner.namelist() else LIBRARY
         return _ZstdReader(file, ctypes.CDLL(library)), EOFError
-    folder = f"lib/{install.this_platform()}/"
-    members = [name for name in inner.namelist() if name.startswith(folder)]
-    inner.extractall(scratch, members)  # noqa: S202 a part of this very program
-    sys.path.insert(0, str(scratch / folder))
-    zstd = importlib.import_module("backports.zstd" if members else "compression.zstd")
+    zstd = importlib.import_module("compression.zstd")
     return zstd.ZstdFile(file), zstd.ZstdError
 
 

@@ -6,7 +6,7 @@
     PREFIX/versions/VERSION/           a virtual environment that imports from those files
     PREFIX/versions/VERSION/python/    the interpreter, if the release carries one
     PREFIX/site-packages/              the user's own packages, which every version imports
-    PREFIX/site-packages-3.13/         those for one version of Python
+    PREFIX/site-packages-3.15/         those for one version of Python
 
 A release contains this file as `install.py`. A server agent of any version calls it with `--stage` and `--prefix`. The
 syntax is that of Python 3.7, so that an unsupported Python can report that it is unsupported.
@@ -331,8 +331,12 @@ def _make_environment(scratch: pathlib.Path, folder: pathlib.Path, release: dict
         version = name.split("-")[1]
         packages = scratch / "lib" / f"python{version}" / "site-packages"
         packages.mkdir(parents=True)
-        paths = [f"../../../release/lib/{part}" for part in (name, architecture, "any")]
-        paths += [f"../../../../../site-packages{ending}" for ending in (f"-{version}", "")]
+        # Python complains at every start about a directory that does not exist.
+        parts = [part for part in (name, architecture, "any") if (scratch / "release" / "lib" / part).is_dir()]
+        paths = [f"../../../release/lib/{part}" for part in parts]
+        for own in (f"site-packages-{version}", "site-packages"):
+            (folder.parent.parent / own).mkdir(exist_ok=True)
+            paths.append(f"../../../../../{own}")
         (packages / "tiercast.pth").write_text("".join(f"{path}\n" for path in paths), encoding="ascii")
 
 
@@ -390,7 +394,6 @@ def _activate_version(folder: pathlib.Path) -> None:
         (prefix / launcher["STATE"]).unlink(missing_ok=True)
         install_launcher(folder)
         os.close(lock)
-    (prefix / "site-packages").mkdir(exist_ok=True)
     launcher["replace"](prefix / launcher["INSTALLED"], folder.name.encode(), 0o644)
     say(f"installed  Tiercast {folder.name} in {prefix}")
     if lock is None:

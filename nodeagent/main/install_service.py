@@ -55,7 +55,7 @@ class Systemd(msgspec.Struct, frozen=True):
         """Run `systemctl` and return its output, ignoring its exit code."""
         return self._run(words).stdout.strip()
 
-    def _run(self, words: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+    def _run(self, words: Sequence[str]) -> subprocess.CompletedProcess[str]:
         """Run `systemctl`. Raises `NotFoundError` if it is not installed."""
         try:
             return subprocess.run(  # noqa: S603 words of ours, and a checked name
@@ -255,14 +255,14 @@ def _server_directory(path: pathlib.Path) -> str | None:
     """Return the server directory that a unit file refers to, or None if Tiercast did not write the unit."""
     try:
         return None if path.is_symlink() else systemd_unit.server_directory(path.read_text(encoding="utf-8"))
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None
 
 
 def _is_programs_unit(path: pathlib.Path) -> bool:
     try:
         return not path.is_symlink() and systemd_unit.is_companion_unit_text(path.read_text(encoding="utf-8"))
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False
 
 

@@ -10,7 +10,7 @@ import socket
 import ssl
 import types
 from collections.abc import Callable
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 
@@ -21,8 +21,6 @@ from tiercast_core import names
 from tiercast_core.hop import streams
 from tiercast_core.propagation.protocol import join_messages
 from tiercast_core.trust import join_lines, tls
-
-_Outcome = TypeVar("_Outcome")
 
 ANSWER_S = 40.0  # longer than a server waits for MIC
 
@@ -81,7 +79,7 @@ class _TlsSession:
             data += piece
         return data
 
-    def _drive_tls_operation(self, operation: Callable[[], _Outcome]) -> _Outcome:
+    def _drive_tls_operation[Outcome](self, operation: Callable[[], Outcome]) -> Outcome:
         while True:
             try:
                 outcome = operation()

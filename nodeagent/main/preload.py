@@ -114,8 +114,6 @@ def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSn
     if immortalize:
         immortal.mark_all()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
-    if sys.version_info < (3, 12):  # later versions do not count the references to attribute names
-        sys._clear_type_cache()  # noqa: SLF001 replacing an entry would write to the name that it held
     syscalls.release_free_memory()
     return code
 

@@ -49,7 +49,7 @@ def _agent_responds(layout: settings.ServerDirectoryLayout) -> bool:
     """Return whether an agent responds. `lock.holder_pid` does not see an agent in another PID namespace."""
     try:
         control_client.request(layout, "status")
-    except (errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
+    except errors.UnreachableError, errors.NotFoundError, errors.DamagedError:
         return False
     return True
 

@@ -84,7 +84,7 @@ class GreeterRole:
             with anyio.move_on_after(WRITE_TIMEOUT_S):
                 try:
                     await stream.send(self._line())
-                except (anyio.BrokenResourceError, anyio.ClosedResourceError):
+                except anyio.BrokenResourceError, anyio.ClosedResourceError:
                     return  # the client has disconnected
 
     def _line(self) -> bytes:

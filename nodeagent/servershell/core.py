@@ -504,9 +504,7 @@ class Shell:
 
     # --- requests --------------------------------------------------------------------------------------------------
 
-    def decode_request(
-        self, operation: operations.Operation[operations.Request, Any], data: bytes
-    ) -> operations.Request:
+    def decode_request[Request](self, operation: operations.Operation[Request, Any], data: bytes) -> Request:
         """Decode and verify a request that was passed to the caller; see `Router.decode_request`."""
         return self.router.decode_request(operation, data)
 

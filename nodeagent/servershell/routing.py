@@ -60,9 +60,7 @@ class Router:
         """Send the response to a request."""
         return list(self.asks.answer(request.link, request.id, code, data))
 
-    def decode_request(
-        self, operation: operations.Operation[operations.Request, Any], data: bytes
-    ) -> operations.Request:
+    def decode_request[Request](self, operation: operations.Operation[Request, Any], data: bytes) -> Request:
         """Decode a request, and verify it if the coordinator must sign it. Raises `TiercastError` if the request is
         invalid.
         """
@@ -70,7 +68,7 @@ class Router:
             return operation.decode_request(data)
         fields: Any = operation.request
         keyring, boot = self._parent.verifier.keyring, self._parent.boot
-        return cast("operations.Request", self._orders.accept(data, operation.signed, fields, keyring, boot))
+        return cast("Request", self._orders.accept(data, operation.signed, fields, keyring, boot))
 
     def _route(self, request: requests.RequestReceived, now: float) -> list[Output]:
         sender = self._sender(request.link)

@@ -160,9 +160,9 @@ def load(place: AgentEnv, book: ledger.ConfigCache) -> tuple[mirror.Content, enc
     return content, bodies, stored.accepted
 
 
-def _bind_handler(
-    operation: operations.Operation[operations.Request, operations.Response],
-    handler: Callable[[operations.Request], Awaitable[operations.Response]],
+def _bind_handler[Request, Response](
+    operation: operations.Operation[Request, Response],
+    handler: Callable[[Request], Awaitable[Response]],
 ) -> tuple[str, Callable[[Any], Awaitable[Any]]]:
     """Pair an operation with its handler, so that the type checker compares their types."""
     return operation.name, handler
@@ -820,5 +820,5 @@ def read_process(directory: pathlib.Path) -> effects.ProcessId | None:
         return None
     try:
         return msgspec.json.decode((directory / PROCESS_FILE).read_bytes(), type=effects.ProcessId)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -188,7 +188,7 @@ def read_state(node: pathlib.Path | str, role: str) -> State | None:
     path = state_path(node, role)
     try:
         state = msgspec.json.decode(read_owned(path, path.lstat().st_uid), type=State)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
     return state if process_tree.is_running(state.node) else None
 
@@ -210,7 +210,7 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
     """
     try:
         workers = os.listdir(nodes)  # noqa: PTH208 this runs every second, and a glob is slow
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return
     for worker in workers:
         if (state := read_state(f"{nodes}/{worker}", role)) is not None:
@@ -234,7 +234,7 @@ def merge_active_instances(server: pathlib.Path, active: Mapping[str, ActiveEntr
     """
     try:
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, ActiveEntry])
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         old = {}
     new = {name: ActiveEntry(one.server, one.role, one.fence) for name, one in old.items()} if complete else dict(old)
     for name, entry in active.items():
@@ -251,7 +251,7 @@ def read_followed(
         entries = msgspec.json.decode(
             (server / FOLLOWED).read_bytes(), type=dict[str, active_references.ActiveInstance]
         )
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return known
     return {name: one if one.roles else standby.Instance(one.server, one.role) for name, one in entries.items()}
 

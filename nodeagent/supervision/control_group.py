@@ -61,7 +61,7 @@ def _own_group() -> pathlib.Path | None:
     try:
         own = next(line[3:] for line in (PROC / "cgroup").read_text(encoding="utf-8").splitlines() if line[:3] == "0::")
         mounts = [line.split(" ") for line in (PROC / "mountinfo").read_text(encoding="utf-8").splitlines()]
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return None
     for words in mounts:
         if words[words.index("-") + 1] == "cgroup2":
@@ -105,7 +105,7 @@ def _systemd_version() -> int:
     """Return the version of systemd, or 0 if it is unknown."""
     try:
         result = subprocess.run(["systemctl", "--version"], capture_output=True, timeout=5, check=False)  # noqa: S607 its place varies
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return 0
     match = re.match(rb"systemd (\d+)", result.stdout)
     return int(match[1]) if match else 0
@@ -143,7 +143,7 @@ def _groups(directory: pathlib.Path, role: str | None) -> Iterator[pathlib.Path]
     """Yield the cgroups of a worker process or of one of its roles, the deepest first."""
     try:
         group = pathlib.Path((directory / FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     if not group.name.startswith("tiercast-"):
         return

@@ -19,7 +19,7 @@ def read(folder: safe_files.Folder, name: str) -> dict[str, str]:
     """
     try:
         digests = msgspec.json.decode(_content(folder, name), type=dict[str, str])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return {}
     return {file: value for file, value in digests.items() if safe_files.is_single_path_component(file)}
 

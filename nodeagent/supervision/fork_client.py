@@ -60,7 +60,7 @@ def _stop_forked(process: effects.ProcessId) -> None:
             os.waitpid(process.pid, 0)
 
 
-def _stop_started(process: "subprocess.Popen[bytes]") -> None:
+def _stop_started(process: subprocess.Popen[bytes]) -> None:
     process.kill()
     process.wait()
 

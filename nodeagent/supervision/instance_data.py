@@ -15,7 +15,6 @@ import contextlib
 import os
 import pathlib
 from collections.abc import Iterator
-from typing import TypeVar
 
 import msgspec
 
@@ -29,7 +28,6 @@ DRAINED = "files/.drained"
 """Exists if the program has left a folder empty when it last stopped on request."""
 FINGERPRINT = "files/.fingerprint"
 _FILE_BYTES = 8192
-_Record = TypeVar("_Record")
 
 
 class MarkerFile(msgspec.Struct, frozen=True):
@@ -260,11 +258,11 @@ def write_planned_stop(state: pathlib.Path, stop: PlannedStop | None) -> None:
             _write(state, PLANNED_STOP, stop)
 
 
-def _read(path: pathlib.Path, state: pathlib.Path, kind: type[_Record]) -> _Record | None:
+def _read[Record](path: pathlib.Path, state: pathlib.Path, kind: type[Record]) -> Record | None:
     """Read a record from a folder that belongs to the program's user, who may have put anything at `path`."""
     try:
         return msgspec.json.decode(safe_files.read(path, state, _FILE_BYTES), type=kind)
-    except (OSError, msgspec.DecodeError, RecursionError):
+    except OSError, msgspec.DecodeError, RecursionError:
         return None
 
 

@@ -68,7 +68,7 @@ class LinuxLauncher:
         self._logs[process] = command.log_path
         return process
 
-    def _fork(self, command: effects.Command) -> "subprocess.Popen[bytes]":
+    def _fork(self, command: effects.Command) -> subprocess.Popen[bytes]:
         is_attached, has_terminal = command.output >= 0, command.output >= 0 and os.isatty(command.output)
         starter = os.getpid() if self._bound or is_attached else None
         setup = child_setup.prepare(command.bounds, starter, has_terminal=has_terminal, directory=command.directory)

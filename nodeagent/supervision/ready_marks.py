@@ -119,5 +119,5 @@ def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Versio
 def _read_progress(path: pathlib.Path) -> Progress | None:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Progress)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

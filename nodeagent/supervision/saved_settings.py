@@ -99,5 +99,5 @@ def _remove_caches(state: pathlib.Path, kept: tuple[str, ...]) -> None:
 def _prefix_of(data: bytes) -> str | None:
     try:
         return msgspec.json.decode(data, type=_Header).prefix
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

@@ -59,5 +59,5 @@ def is_copied(directory: pathlib.Path) -> bool:
     try:
         original = pathlib.Path(read(str(directory / FILE)).node_directory)
         return original != directory and not original.samefile(directory)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return False

@@ -42,7 +42,7 @@ def last_names(state: pathlib.Path) -> dict[str, str]:
     """Return the name of the role that has last used each state directory."""
     try:
         return msgspec.json.decode((state / NAMES).read_bytes(), type=dict[str, str])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return {}
 
 

@@ -1,9 +1,6 @@
 """Decides which roles or worker processes may stop first, so that they stop in the reverse of their start order."""
 
 from collections.abc import Collection, Mapping
-from typing import TypeVar
-
-_Name = TypeVar("_Name", bound=str)
 
 
 def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]:
@@ -14,7 +11,7 @@ def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]
     return tuple(name for name in value if isinstance(name, str)) if isinstance(value, list | tuple) else ()
 
 
-def first_to_stop(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
+def first_to_stop[Name: str](stopping: Mapping[Name, Collection[str]]) -> frozenset[Name]:
     """Return the roles or worker processes that may stop first. A role or process may stop only after
     everything that depends on it has stopped.
 

@@ -117,7 +117,9 @@ async def changes_with_history(store):
 async def test_k3_each_event_has_the_previous_value_of_its_key_unless_that_is_compacted(store):
     events, previous = await changes_with_history(store)
     changes = [watches.Change(event) for event in events]
-    assert await watches._with_previous_values(store, changes) == list(map(watches.Change, events, previous))
+    assert await watches._with_previous_values(store, changes) == list(
+        map(watches.Change, events, previous, strict=False)
+    )
 
     async def scan(query, revision):
         return await store.scan(query.prefix, limit=query.limit, revision=revision, between=query.between)

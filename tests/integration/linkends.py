@@ -13,7 +13,7 @@ WAIT_S = 60.0
 class Recorder:
     """Remembers what happens to links; `until` waits for it."""
 
-    made: ClassVar[list["Recorder"]] = []
+    made: ClassVar[list[Recorder]] = []
 
     def __init__(self) -> None:
         self.made.append(self)

@@ -55,7 +55,7 @@ class Node:
         )
 
     @contextlib.asynccontextmanager
-    async def life(self) -> AsyncIterator["Node"]:
+    async def life(self) -> AsyncIterator[Node]:
         """Stopped at the end; afterwards nothing of it runs."""
         self.host = host.Host(
             self.catalogue,

@@ -172,7 +172,7 @@ def _goal(changes: Sequence[str]) -> model.Document | None:
 
     try:
         goal = _base(change)
-    except (KeyError, StopIteration):
+    except KeyError, StopIteration:
         return None
     return None if _wrong(goal) else goal
 

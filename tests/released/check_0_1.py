@@ -43,7 +43,7 @@ def begin(check: fixture.Check) -> None:
     running.converged(check.found["version"][1])
 
 
-def hand_over(running: system.System, manifest: dict[str, Any]) -> list["subprocess.Popen[bytes]"]:
+def hand_over(running: system.System, manifest: dict[str, Any]) -> list[subprocess.Popen[bytes]]:
     """Continue after `store members`: the other members join, and serve until a document places mic on
     their servers.
     """

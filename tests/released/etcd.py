@@ -11,7 +11,7 @@ def installed() -> bool:
     return shutil.which("etcd") is not None and shutil.which("etcdctl") is not None
 
 
-def start(running: system.System, address: str, snapshot: pathlib.Path | None = None) -> "subprocess.Popen[bytes]":
+def start(running: system.System, address: str, snapshot: pathlib.Path | None = None) -> subprocess.Popen[bytes]:
     """Returns once it answers."""
     place = running.root / "etcd"
     client, peer = (f"http://{address}:{port}" for port in (2379, 2380))

@@ -157,7 +157,7 @@ def contains(new: Any, old: Any) -> bool:
     if isinstance(old, dict) and isinstance(new, dict):
         return all(key in new and contains(new[key], value) for key, value in old.items())
     if isinstance(old, list) and isinstance(new, list):
-        return len(new) >= len(old) and all(map(contains, new, old))
+        return len(new) >= len(old) and all(map(contains, new, old, strict=False))
     return bool(new == old)
 
 

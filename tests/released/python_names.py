@@ -25,7 +25,7 @@ def find(place: str, default: object = None) -> object:
     module, _, name = place.partition(":")
     try:
         return functools.reduce(getattr, name.split("."), importlib.import_module(module))
-    except (ModuleNotFoundError, AttributeError):
+    except ModuleNotFoundError, AttributeError:
         return default
 
 

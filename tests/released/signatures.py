@@ -62,7 +62,7 @@ def binds(function: Any, released: list[str]) -> bool:
     try:
         signature = inspect.signature(function)
         bound = [signature.bind(*positional, **named).arguments for positional, named in _calls(released)]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     variadic = {one.count("*") for one in released if one[0] == "*"}
     return variadic <= {one.count("*") for one in parameters(function)} and all(

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from tests.support import conditions
 
@@ -53,8 +53,6 @@ PRELOADED = (
 )
 """Modules that most commands need; a program without one of them loads it under its own name."""
 
-_Found = TypeVar("_Found")
-
 
 class WrongError(Exception):
     """An expectation does not hold."""
@@ -73,7 +71,7 @@ class Ran(NamedTuple):
         return f"`tiercast {' '.join(self.words)[:300]}` ended with {self.code}: {text}"
 
 
-def until(poll: Callable[[], _Found], what: str, within_s: float = SETTLED_S, pause_s: float = POLL_S) -> _Found:
+def until[Found](poll: Callable[[], Found], what: str, within_s: float = SETTLED_S, pause_s: float = POLL_S) -> Found:
     """Return the first true result of `poll`. Raises `WrongError` with the last problem after the timeout."""
     try:
         return conditions.until(
@@ -212,11 +210,11 @@ class System:
     def directory(self, server: str) -> pathlib.Path:
         return self.root / server
 
-    def background(self, log: str, server: str, *words: object) -> "subprocess.Popen[bytes]":
+    def background(self, log: str, server: str, *words: object) -> subprocess.Popen[bytes]:
         """A command of the program of that server that goes on."""
         return self.spawn(log, self.program_of(server), *words)
 
-    def spawn(self, log: str, *command: object) -> "subprocess.Popen[bytes]":
+    def spawn(self, log: str, *command: object) -> subprocess.Popen[bytes]:
         """Start any program in the system's directory and environment, with its output in a log."""
         with (self.root / "logs" / f"{log}.log").open("ab") as file:
             return subprocess.Popen(

@@ -3,6 +3,7 @@
 import io
 import resource
 import tracemalloc
+from compression import zstd
 
 import msgspec
 import pytest
@@ -17,7 +18,6 @@ from tiercast_core.propagation import convergence, mirror, operations
 from tiercast_core.propagation.parent import requests
 from tiercast_core.propagation.protocol import ack_bounds, events, messages, objects, wire
 from tiercast_core.propagation.transfer import chunks, encoding
-from tiercast_core.support import zstd
 
 KINDS = cluster.KINDS
 LONG = "x" * 300_000

@@ -116,7 +116,7 @@ class Stage:
             writer.write(wire.encode(self.made.hello(KINDS.SHELL, "", name)))
             try:
                 assert isinstance(await read_frame(reader), messages.Welcome)
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 writer.transport.abort()
                 if asyncio.get_running_loop().time() < deadline:
                     raise
@@ -226,7 +226,7 @@ async def ended(connection: Raw) -> list[messages.AnyFrame]:
         async with soon(CLOSED_S):
             while True:
                 frames.append(await read_frame(reader))
-    except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
+    except asyncio.IncompleteReadError, ConnectionError, ssl.SSLError:
         return frames
     finally:
         writer.close()
@@ -289,7 +289,7 @@ def with_context(
     async def attack(stage: Stage, name: str) -> None:
         try:
             connection = await stage.raw(make(stage, name))
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             assert refused
             return
         with contextlib.suppress(OSError):

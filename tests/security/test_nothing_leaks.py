@@ -209,7 +209,7 @@ def test_nothing_below_the_directory_is_for_anybody_else(server: Server) -> None
     assert server.context.lstat().st_mode & 0o077 == 0
 
 
-def joining(server: Server, line: str, at: str, directory: pathlib.Path, *more: str) -> "subprocess.Popen[bytes]":
+def joining(server: Server, line: str, at: str, directory: pathlib.Path, *more: str) -> subprocess.Popen[bytes]:
     """The real command, with the command line written as a user would type it."""
     command = pathlib.Path(sys.executable).with_name("tiercast")
     words = [str(command), "server", "join", line, "--at", at, "--dir", str(directory), *more]

@@ -31,8 +31,8 @@ class NodeProcess(process.Process):
         env: process.ProcessEnv,
         spec: Spec,
         memory: dict[names.RoleName, events.DesiredRole],
-        services: Callable[["NodeProcess", events.DesiredRole], roles.Service | None],
-        ended: Callable[["NodeProcess", int], None],
+        services: Callable[[NodeProcess, events.DesiredRole], roles.Service | None],
+        ended: Callable[[NodeProcess, int], None],
     ) -> None:
         """`memory` is the node's directory, which outlives it."""
         made = follower.Follower(spec.identity)

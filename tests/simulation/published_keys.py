@@ -96,7 +96,7 @@ class Holder:
     def receive(self, update):
         try:
             new = self.receiver.apply_update(update, KEYRING, self.site, self.world.engine.now)
-        except (errors.SignatureError, errors.ProtocolError):
+        except errors.SignatureError, errors.ProtocolError:
             self.world.rejected += 1
             self.sender = None
             return

@@ -30,7 +30,7 @@ class ShellProcess(process.Process):
 
     machine: core.Shell
 
-    def __init__(self, env: process.ProcessEnv, server: "Server", made: core.Shell, cache: ledger.ConfigCache) -> None:
+    def __init__(self, env: process.ProcessEnv, server: Server, made: core.Shell, cache: ledger.ConfigCache) -> None:
         super().__init__(env, server.name, server.id, made, cache)
         self._server = server
         self._ledger = cache

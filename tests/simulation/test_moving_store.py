@@ -22,7 +22,7 @@ _FRAME = msgspec.msgpack.Decoder(copying.BeginState | copying.StateChunk | copyi
 class Copy:
     """One new member, whose process and connection may end at any moment."""
 
-    def __init__(self, world: "Old") -> None:
+    def __init__(self, world: Old) -> None:
         self.world = world
         self.receiver = copying.CopyReceiver()
         self.sender: copying.CopySender | None = None

@@ -120,7 +120,7 @@ class ApiServer:
                 self.request("GET", "/api/v1/namespaces/default") as default,
             ):
                 return ready.status == default.status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
 

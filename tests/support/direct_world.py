@@ -36,7 +36,7 @@ WITHIN_S = 15.0
 class Standby:
     """The port of a standby coordinator, which shares the active coordinator's store as it would share an etcd."""
 
-    def __init__(self, system: "System") -> None:
+    def __init__(self, system: System) -> None:
         self.backend = direct_standby.Standby(system.mic.ctx.store, system.world.clock)
         self.backend.is_serving = True
         self.requests = self.backend.requests
@@ -166,7 +166,7 @@ class System:
         """Return how many requests for an operation have succeeded on direct connections."""
         return self.service.requests[verb, ""]
 
-    def peer(self, token: str | None = "", standby: Standby | None = None) -> "Peer":
+    def peer(self, token: str | None = "", standby: Standby | None = None) -> Peer:
         """Open a connection that exchanges plain frames. With the token None, it sends no `Hello`."""
         plain = socket.create_connection((HOST, (standby or self).listener.port), WITHIN_S)
         plain.sendall(frames.PREFACE)

@@ -12,7 +12,7 @@ import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 import trustme
@@ -32,7 +32,6 @@ ANSWER_S = 30.0
 LOGIN = "/v3/auth/authenticate"
 ROOT_PASSWORD = "root-pw"
 CLOCK, RANDOM = clock.SystemClock(), clock.SystemRandom()
-_Result = TypeVar("_Result")
 
 
 class Cluster:
@@ -256,7 +255,7 @@ def patient(store: etcd.EtcdStore, patience_s: float = START_S) -> Iterator[None
         store.gateway.patience_s = 0.0
 
 
-async def when_available(call: Callable[[], Awaitable[_Result]]) -> _Result:
+async def when_available[Result](call: Callable[[], Awaitable[Result]]) -> Result:
     """Return the result of a store call once etcd has recovered from a fault. The call must be safe to repeat."""
     results = []
 

@@ -41,5 +41,5 @@ def of_process(pid: int, name: str) -> bytes:
     """`cmdline` or `environ` of a process; empty where it has ended."""
     try:
         return pathlib.Path(f"/proc/{pid}/{name}").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""

@@ -1,11 +1,10 @@
 """Runs an OpenID provider on the loopback interface: oidc-provider-mock, which is built on Authlib's server.
 
-That provider ignores PKCE, so this module adds Authlib's check of the code verifier. It also allows public clients,
-and adds the faults that tests inject.
+That provider ignores PKCE, so this module adds Authlib's check of the code verifier. It also adds
+the faults that tests inject.
 """
 
 import contextlib
-import functools
 import re
 import ssl
 import threading
@@ -21,32 +20,10 @@ from werkzeug import serving
 with warnings.catch_warnings(record=True):  # the provider uses modules that Authlib has deprecated
     warnings.simplefilter("always")
     import oidc_provider_mock
-    from authlib import jose
     from authlib.oauth2.rfc7636 import challenge
-
-oidc_provider_mock._app.AuthorizationCodeGrant.TOKEN_ENDPOINT_AUTH_METHODS = [
-    "client_secret_basic",
-    "client_secret_post",
-    "none",
-]
 
 WARNINGS = "ignore::DeprecationWarning"
 """The filter that tests need while the provider runs in their process."""
-
-
-@functools.cache
-def _imported(key):
-    return jwk.import_key(key.as_dict(is_private=True))
-
-
-class _IdTokens(oidc_provider_mock._app.OpenIDCode):
-    """Imports each signing key once. Importing it for every token would take most of the tests' time."""
-
-    def resolve_client_private_key(self, client):
-        return _imported(flask.g.oidc_provider_mock_storage.jwk)
-
-
-oidc_provider_mock._app.OpenIDCode = _IdTokens
 
 
 class _Quiet(serving.WSGIRequestHandler):
@@ -103,17 +80,17 @@ class Provider:
 
     def signer(self):
         """A function that signs claims with the provider's current key."""
-        key = _imported(self._storage.jwk)
+        key = self._storage.jwk
         return lambda claims: jwt.encode({"alg": "RS256", "kid": key.kid}, claims, key)
 
     def rotate_key(self):
-        self._storage.jwk = jose.RSAKey.generate_key(is_private=True)
+        self._storage.jwk = jwk.RSAKey.generate_key(auto_kid=True)
 
     def register(self, *redirect_uris, method="client_secret_basic"):
         """The ID and the secret of a new client."""
         body = {"redirect_uris": redirect_uris, "token_endpoint_auth_method": method}
         client = self.http.post("/oauth2/clients", json=body).raise_for_status().json()
-        return client["client_id"], client["client_secret"]
+        return client["client_id"], client.get("client_secret", "unused")  # a public client gets none
 
     def add_user(self, subject, **claims):
         self.http.put(f"/users/{subject}", json=claims).raise_for_status()

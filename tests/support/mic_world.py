@@ -130,7 +130,7 @@ def basic() -> model.Document:
 class Tree:
     """All simulated servers: receives MIC's frames, and sends those that a test requests."""
 
-    def __init__(self, world: "World", served: service.Mic) -> None:
+    def __init__(self, world: World, served: service.Mic) -> None:
         self._world = world
         self._mic = served
         self.sent: list[events.Send] = []

@@ -115,7 +115,7 @@ class Monitor:
             try:
                 revision = int(observe.line(self._network.hosts[name], PORT).rpartition(" ")[2])
                 self.alive[name] = begun
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 revision = 0
             self.replies[name] = Reply(begun, revision)
 
@@ -124,7 +124,7 @@ class Monitor:
         while not self._over.wait(POLL_S):
             try:
                 status = self._status()
-            except (errors.TiercastError, OSError):
+            except errors.TiercastError, OSError:
                 continue
             self.compare(status, time.monotonic())
             rollout, version = status["rollout"] or {}, int(status["version"][1])

@@ -30,7 +30,7 @@ RATES = (0.6, 1.6)
 class Node(raft_world.Node):
     """A member with a disk of limited size and its own clock."""
 
-    def __init__(self, world: "World", name: str) -> None:
+    def __init__(self, world: World, name: str) -> None:
         self.began = world.clocks.uniform(0, 1e6)
         self.rate = world.clocks.uniform(*RATES)
         self.full_until = 0.0

@@ -47,7 +47,7 @@ class Node:
 
     defers_elections = False
 
-    def __init__(self, world: "World", name: str) -> None:
+    def __init__(self, world: World, name: str) -> None:
         self.world = world
         self.name = name
         self.disk = store_disk.FakeFiles()

@@ -25,6 +25,7 @@ TOO_OLD = releases.ALL[-2]
 _BUILD_QUICKLY = """
 from distribution import archive, wheels
 wheels.EXTRAS = ("speed",)
+wheels.PYTHONS += ("3.15",)
 archive.write.__defaults__ = (1,)  # the level of compression
 import distribution.__main__
 """
@@ -67,6 +68,9 @@ def released(release, python=PYTHON):
             source = ["git", "-C", CHECKOUT, "archive", release.commit, "--", ".", ":!tests"]
             subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
             shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
+            if version in wheels.PYTHONS:  # the release pinned no wheels for this Python
+                for lock in ("requirements.lock", "distribution/wheels.lock"):
+                    shutil.copyfile(CHECKOUT / lock, pathlib.Path(name, lock))
             command = [sys.executable, "-c", _BUILD_QUICKLY, "--pythons", version]
             subprocess.run(command, cwd=name, stdout=subprocess.DEVNULL, check=True)
             pathlib.Path(name, "dist", path.name).replace(path)

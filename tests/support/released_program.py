@@ -23,10 +23,7 @@ def install(place: pathlib.Path, commit: str) -> pathlib.Path:
         raise LookupError(f"the history has no commit {commit}: {archived.stderr.decode().strip()}")
     source, environment = place / "source", place / "venv"
     with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as files:
-        if hasattr(tarfile, "data_filter"):  # Python of Debian 12 has none
-            files.extractall(source, filter="data")
-        else:
-            files.extractall(source)
+        files.extractall(source)
     venv.create(environment, symlinks=True)
     packages = environment / "lib" / f"python{sys.version_info[0]}.{sys.version_info[1]}" / "site-packages"
     paths = dict.fromkeys((str(source), sysconfig.get_path("purelib"), sysconfig.get_path("platlib")))

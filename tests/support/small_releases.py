@@ -5,11 +5,9 @@ import pathlib
 import random
 import re
 import shutil
-import sys
 
 from distribution import archive
 from tests.support import release_builds
-from tiercast_core.support import zstd
 
 PRINTS_VERSION = "print(VERSION)"
 _WAITS_FOR_DISK = re.compile(r"_sync_file_system\(prefix\)|os\.fsync\(.*")  # which all other tests keep busy
@@ -45,8 +43,4 @@ def packed(directory, version, padding_bytes=0):
     """Return the path of an archive."""
     top, platform = folder(directory, version), release_builds.PLATFORM
     (top / "lib" / "any" / "padding").write_bytes(random.Random(0).randbytes(padding_bytes))
-    if sys.version_info < (3, 14):
-        decompressor = pathlib.Path(sys.modules[zstd.ZstdError.__module__].__file__).parent
-        target = top / "lib" / str(platform) / "backports" / "zstd"
-        shutil.copytree(decompressor, target, ignore=shutil.ignore_patterns("__pycache__"))
     return archive.write(top, archive.write_index(top, version, [platform]), directory)

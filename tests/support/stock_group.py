@@ -27,7 +27,7 @@ class Wire:
         self.deaf: set[object] = set()
         """Messages to these members are lost without notice."""
 
-    def end(self, own: object) -> "End":
+    def end(self, own: object) -> End:
         self.ends[own] = End(self, own)
         return self.ends[own]
 

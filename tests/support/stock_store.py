@@ -76,7 +76,7 @@ class Machine:
         self.on_applied(command, result)
         return result
 
-    def __reduce__(self) -> tuple[Callable[[tuple[bytes, ...]], "Machine"], tuple[tuple[bytes, ...]]]:
+    def __reduce__(self) -> tuple[Callable[[tuple[bytes, ...]], Machine], tuple[tuple[bytes, ...]]]:
         return restored, (tuple(image.encode(self.replica.state)),)
 
 

@@ -140,7 +140,7 @@ class Client:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     reply = await (await self._linked()).commit(txn)
-            except (errors.NoQuorumError, errors.NoSpaceError, ConnectionRefusedError, FileNotFoundError):
+            except errors.NoQuorumError, errors.NoSpaceError, ConnectionRefusedError, FileNotFoundError:
                 await self._turn()  # this attempt had no effect
                 if not doubtful:
                     return _NOTHING

@@ -55,7 +55,7 @@ async def give(store: raft.RaftStore, reader: asyncio.StreamReader, writer: asyn
             data = msgspec.msgpack.encode(frame)
             writer.write(HEAD.pack(len(data)) + data)
             await writer.drain()
-    except (OSError, asyncio.IncompleteReadError):
+    except OSError, asyncio.IncompleteReadError:
         writer.close()
 
 
@@ -80,7 +80,7 @@ async def _taken(base: pathlib.Path, *, early: bool) -> mvcc.State:
                 return taker.state
             finally:
                 writer.transport.abort()
-        except (OSError, TimeoutError, asyncio.IncompleteReadError, errors.TiercastError):
+        except OSError, TimeoutError, asyncio.IncompleteReadError, errors.TiercastError:
             await asyncio.sleep(PAUSE_S)
 
 

@@ -78,10 +78,10 @@ class FakeFiles:
     def read(self, name: str) -> bytes:
         return bytes(self._names[name].volatile)
 
-    def reader(self, name: str) -> "FakeReader":
+    def reader(self, name: str) -> FakeReader:
         return FakeReader(self._names[name])
 
-    def open(self, name: str, offset: int) -> "FakeAppender":
+    def open(self, name: str, offset: int) -> FakeAppender:
         if name not in self._names:
             self.act()
             if self.full:

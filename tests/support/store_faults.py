@@ -56,7 +56,7 @@ class Result(msgspec.Struct):
 class Nemesis:
     """Injects one fault at a time, and undoes it."""
 
-    def __init__(self, group: store_moves.Group, env: "RunEnv", source: random.Random) -> None:
+    def __init__(self, group: store_moves.Group, env: RunEnv, source: random.Random) -> None:
         self._group = group
         self._network, self._disk = env.network, env.disk
         self._source = source
@@ -328,7 +328,7 @@ async def _suffered(
         await asyncio.gather(*running, return_exceptions=True)
 
 
-async def _progress(running: Sequence["asyncio.Future[None]"], counts: store_clients.Counts, more: int) -> None:
+async def _progress(running: Sequence[asyncio.Future[None]], counts: store_clients.Counts, more: int) -> None:
     """Wait for the given number of further acknowledgements."""
     wanted, ends = len(counts.acks) + more, time.monotonic() + PROGRESS_S
     while len(counts.acks) < wanted:

@@ -56,7 +56,7 @@ def test_every_package_has_a_docstring() -> None:
 
 
 def test_no_field_of_a_struct_hides_a_name_in_its_annotations() -> None:
-    """Python 3.14 evaluates them when the struct is first decoded, and finds the field in place of the module."""
+    """Python evaluates them when the struct is first decoded, and finds the field in place of the module."""
     hidden = []
     for path in tree.python_files(*tree.PRODUCT):
         for node in tree.nodes(path):
@@ -97,16 +97,6 @@ def test_the_library_that_our_store_is_held_against_is_for_the_tests_alone() -> 
         if any(name.partition(".")[0] == "pysyncobj" for name in imported(node))
     ]
     assert not found
-
-
-def test_one_module_alone_knows_which_zstd_this_python_has() -> None:
-    found = {
-        tree.place(path)
-        for path in tree.python_files(*tree.PRODUCT, "tests")
-        for node in tree.nodes(path)
-        if any(name.partition(".")[0] in {"backports", "compression"} for name in imported(node))
-    }
-    assert found == {"tiercast_core/support/zstd.py"}
 
 
 def test_a_test_that_stops_a_program_waits_until_it_has_stopped() -> None:

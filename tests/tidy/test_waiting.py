@@ -54,6 +54,6 @@ def test_no_test_has_a_polling_loop_of_its_own():
 
 
 def test_no_test_defines_a_general_wait_of_its_own():
-    definition = re.compile(rf"^(?:async )?def _?(?:{'|'.join(GENERIC_NAMES)})\(", re.MULTILINE)
+    definition = re.compile(rf"^(?:async )?def _?(?:{'|'.join(GENERIC_NAMES)})[(\[]", re.MULTILINE)
     files = {tree.place(path) for path in real_clock_files() if definition.search(path.read_text(encoding="utf-8"))}
     assert files == SHARED_WAITS, "use conditions.until or conditions.eventually"

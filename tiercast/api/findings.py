@@ -133,7 +133,8 @@ class Findings:
         subject = subject or located
         if finding.severity == IF_CHANGED:
             part = ("roles", subject.role) if subject and subject.role else tuple(finding.path[:2])
-            fields = msgspec.structs.asdict(finding) | {"severity": "warning", "concerns": frozenset((part,))}
+            fields = msgspec.structs.asdict(finding)
+            fields.update(severity="warning", concerns=frozenset((part,)))
             finding = ErrorIfChanged(**fields)
         exact = (finding.rule, path, finding.message)
         general = (finding.rule, path, _mask_subject_names(finding.message, subject))

@@ -27,6 +27,7 @@ _FROM_SCHEMA: Final = 9000  # the first number of the markers that a reader deri
 _SCHEMA_ENTRIES: Final = 2000  # references can multiply the places of a schema
 _EXACT_INTEGER: Final = 2**53  # JavaScript rounds a larger one
 _RESERVED: Final = re.compile(r"[%,=/\x00-\x1f]")
+_NO_BRACKETS: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^][{}"]+')
 _BLANKS: Final = " \t\r\n"
 
 Entries = dict[str, str]
@@ -34,7 +35,9 @@ Entries = dict[str, str]
 
 
 def classify(text: str) -> str:
-    """Return the code of the JSON value that a text spells. A text that spells none, or a string, is a string."""
+    """Return the code of the JSON value that a text spells. A text that spells none, or a string, is a string. So is
+    a value with more than `key_tree.MAX_DEPTH` levels, which the parser of a program may reject.
+    """
     text = _to_literal(text)
     if text in {"true", "false", "null"}:
         return NULL if text == "null" else BOOLEAN
@@ -44,7 +47,16 @@ def classify(text: str) -> str:
         msgspec.json.decode(text, type=msgspec.Raw)
     except (ValueError, RecursionError):
         return STRING
+    if _is_too_deep(text):
+        return STRING
     return ARRAY if text[0] == "[" else OBJECT
+
+
+def _is_too_deep(json_text: str) -> bool:
+    if json_text.count("[") + json_text.count("{") <= key_tree.MAX_DEPTH:
+        return False
+    steps = (1 if bracket in "[{" else -1 for bracket in _NO_BRACKETS.sub("", json_text))
+    return max(itertools.accumulate(steps)) > key_tree.MAX_DEPTH
 
 
 def _to_literal(text: str) -> str:

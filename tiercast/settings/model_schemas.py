@@ -154,7 +154,7 @@ def from_pydantic(model: type, core_schema: Mapping[str, Any], *, has_aliases: b
     schema: _Schema = Generator().generate(core_schema)
     definitions: _Schema = {}
     schema = _complete(schema, classes, definitions)
-    return schema | {"$defs": schema.get("$defs", {}) | definitions} if definitions else schema
+    return {**schema, "$defs": schema.get("$defs", {}) | definitions} if definitions else schema
 
 
 class _Field(typing.NamedTuple):

@@ -24,7 +24,7 @@ def exit_when_closed(stream: TextIO) -> Iterator[None]:
     try:
         descriptor = stream.fileno()
         mode = os.fstat(descriptor).st_mode
-    except (OSError, ValueError):
+    except OSError, ValueError:
         descriptor = mode = 0
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):
         yield

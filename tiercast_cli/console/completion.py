@@ -7,7 +7,6 @@ Completion never fails, never prompts, and prints nothing but names.
 import contextlib
 import threading
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 import click
 import msgspec
@@ -21,7 +20,6 @@ from tiercast_cli.console import session
 
 PATIENCE_S = 0.3  # the shell ignores keystrokes while it waits
 NAMES = 200
-_View = TypeVar("_View")
 
 
 def sites(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -86,8 +84,8 @@ def revisions(context: click.Context, _parameter: click.Parameter, begun: str) -
     )
 
 
-def _complete(
-    context: click.Context, prefix: str, path: str, response: type[_View], names_in: Callable[[_View], Iterable[str]]
+def _complete[View](
+    context: click.Context, prefix: str, path: str, response: type[View], names_in: Callable[[View], Iterable[str]]
 ) -> list[str]:
     """Return the names with this prefix in the response to a quick request for `path`."""
     console = context.find_object(session.Session)

@@ -13,7 +13,7 @@ import fnmatch
 import functools
 import urllib.parse
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
@@ -28,7 +28,6 @@ from tiercast_core.document import model, selection
 from tiercast_core.host import own_packages
 from tiercast_core.support import name_lists, role_copies
 
-_Result = TypeVar("_Result")
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
@@ -140,12 +139,12 @@ def find_generated_roles(client: api_client.Client, word: str, selector: selecti
     return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
 
 
-def select_with_short_names(
+def select_with_short_names[Result](
     client: api_client.Client,
     words: Sequence[str],
     selector: selection.Selector,
-    select: Callable[[tuple[str, ...]], _Result],
-) -> _Result:
+    select: Callable[[tuple[str, ...]], Result],
+) -> Result:
     """Call `select` with the distinct words, or with `*` if there are none. If a name is not found, call `select`
     again with the document's short names replaced by the names of their copies.
     """

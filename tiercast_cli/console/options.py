@@ -3,7 +3,7 @@
 import functools
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -14,7 +14,6 @@ from tiercast_cli.console import completion, revision_number, session
 from tiercast_core.support import name_lists
 
 _Command = Callable[..., Any]
-_Answer = TypeVar("_Answer")
 _BARE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 """Matches a word that could be either a server's name or a host name."""
 
@@ -117,7 +116,7 @@ def _store_server_option(context: click.Context, parameter: click.Parameter, val
         setattr(console, "named" if _BARE.fullmatch(value or "") else "server", value)
 
 
-def call_with_server(console: session.Session, on: str, ask: Callable[[str], _Answer]) -> _Answer:
+def call_with_server[Answer](console: session.Session, on: str, ask: Callable[[str], Answer]) -> Answer:
     """Call `ask` with the name of the server that `--on` or `--server` selects, and return the result.
 
     The value of `--server` can be a server's name or the system's address. If no server has that name, connect to

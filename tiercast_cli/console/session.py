@@ -62,7 +62,7 @@ class Session:
         random: effects.Random,
         sleep: Callable[[float], None],
         connect: Callable[[contexts.Context], api_client.Client],
-        catalogue: Callable[[Callable[[str], None]], "role.Catalogue"],
+        catalogue: Callable[[Callable[[str], None]], role.Catalogue],
     ) -> None:
         self.environment = environment
         self.stdin = stdin
@@ -239,7 +239,7 @@ class Session:
         self._stderr.flush()
         return self.stdin.readline(64).strip().lower() in {b"y", b"yes"}
 
-    def catalogue(self) -> "role.Catalogue":
+    def catalogue(self) -> role.Catalogue:
         """Return the role types that are installed on this machine."""
         return self._catalogue(self.message)
 
@@ -366,7 +366,7 @@ def _create_https_client(context: contexts.Context) -> api_client.Client:
     return https.HttpsClient(context)
 
 
-def _installed_catalogue(report: Callable[[str], None]) -> "role.Catalogue":
+def _installed_catalogue(report: Callable[[str], None]) -> role.Catalogue:
     from tiercast_core.host import role_types  # noqa: PLC0415 25 ms that only a command that reads documents needs
 
     def left_out(name: str, reason: str) -> None:

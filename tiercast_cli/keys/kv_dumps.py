@@ -8,7 +8,7 @@ import collections
 import dataclasses
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -25,7 +25,6 @@ _CONSUL_LOCK_FLAGS: Final = frozenset({0x2DDCCBC058A50C18, 0xE0F69A2BAA414DE0})
 """The flags with which Consul's clients mark the keys of locks and semaphores. An export does not show sessions."""
 _NAME_CHARACTERS: Final = 80  # longest part of a key that a message quotes
 _ROOT: Final = key_names.ROOT.encode()
-_T = TypeVar("_T")
 
 
 class _EtcdKey(msgspec.Struct, frozen=True):
@@ -116,7 +115,7 @@ def parse(text: str) -> Dump | None:
     return None
 
 
-def _decode(text: str, kind: type[_T], command: str) -> _T:
+def _decode[T](text: str, kind: type[T], command: str) -> T:
     try:
         return msgspec.json.decode(text, type=kind, strict=False)  # etcd's JSON gateway writes numbers as strings
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -177,7 +176,7 @@ def _is_store_guard(key: _EtcdKey) -> bool:
         return False
     try:
         msgspec.json.decode(key.value or b"", type=_StoreGuard)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return False
     return True
 

@@ -31,13 +31,13 @@ def print_values(console: session.Session, pages: Pages, *, alone: bool) -> None
             console.data(item.data, alone=alone)
 
 
-def print_table(console: session.Session, pages: Pages, schemas: "kv_schemas.Schemas") -> None:
+def print_table(console: session.Session, pages: Pages, schemas: kv_schemas.Schemas) -> None:
     rows = [_row(item, schemas) for page, _body in pages for item in page.items]
     lines = printing.table_rows(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), rows)
     console.say_coloured(itertools.chain.from_iterable(lines))
 
 
-def format_value(pair: kv.Pair, schemas: "kv_schemas.Schemas") -> str:
+def format_value(pair: kv.Pair, schemas: kv_schemas.Schemas) -> str:
     """Format a value for a table."""
     if schemas.has_secrets and schemas.hides(key_requests.key_bytes(pair)):
         return kv_schemas.HIDDEN
@@ -45,7 +45,7 @@ def format_value(pair: kv.Pair, schemas: "kv_schemas.Schemas") -> str:
     return value if len(value) <= SHOWN_CHARACTERS else f"{value[:SHOWN_CHARACTERS]}… ({len(pair.data)} bytes)"
 
 
-def _row(item: kv.Item, schemas: "kv_schemas.Schemas") -> tuple[str, ...]:
+def _row(item: kv.Item, schemas: kv_schemas.Schemas) -> tuple[str, ...]:
     return (
         wording.escape_line_breaks(item.name),
         format_value(item, schemas),

@@ -2,8 +2,6 @@
 and `kv del`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -92,8 +92,8 @@ def split_command(option: str, text: str) -> list[str]:
 
 @contextlib.contextmanager
 def start_forwarding_signals(
-    starting: "contextlib.AbstractContextManager[user_command.UserCommand]", *, terminal: bool
-) -> Iterator[tuple["user_command.UserCommand", list[int]]]:
+    starting: contextlib.AbstractContextManager[user_command.UserCommand], *, terminal: bool
+) -> Iterator[tuple[user_command.UserCommand, list[int]]]:
     """Start the user's command, and forward SIGTERM, SIGHUP and SIGINT to it, including those that arrive while it
     starts. Yields the command, and a list to which each of these signals is appended. The `RELAYED` signals are
     forwarded too.

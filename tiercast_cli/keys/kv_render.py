@@ -81,7 +81,7 @@ def render(  # noqa: PLR0913 one for each option
         raise errors.UsageError(f"the template {templates[-1]} has no FILE", hint="write -- before a command")
     if unusable := [str(path) for path in files if path.name in {"", ".."}]:
         raise errors.UsageError(f"FILE must be the path of a file, not {unusable[0]!r}")
-    pairs = list(map(renderer.Pair, templates, files, _assign_checks(check, len(files))))
+    pairs = list(map(renderer.Pair, templates, files, _assign_checks(check, len(files)), strict=False))
     if check and not any(renderer.FILE in argument for pair in pairs for argument in pair.check):
         console.message(f"warning: the check does not contain {renderer.FILE}, so it cannot see the new content")
     prefix = _absolute_folder("--key-prefix", key_prefix or key_names.ROOT)

@@ -1,19 +1,18 @@
 """Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
 
 import functools
-import os
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from tiercast import errors
 from tiercast.api import kv as api_kv
 from tiercast.common import key_names, limits, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, session
+from tiercast_core.support import prefixes
 
 AGAIN_S = 1.0
-_Result = TypeVar("_Result")
 
 
 class Wait(NamedTuple):
@@ -37,8 +36,8 @@ def read_usage(console: session.Session) -> api_kv.Usage:
     return console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage")).as_(api_kv.Usage)
 
 
-def common_prefix(keys: Iterable[bytes]) -> bytes:
-    return os.path.commonprefix(list(keys)) or b""  # noqa: RUF071 keys are not paths
+def common_prefix(keys: Collection[bytes]) -> bytes:
+    return prefixes.common(keys) if keys else b""
 
 
 def batches(keys: Iterable[bytes], values: Mapping[bytes, bytes], count: int) -> Iterator[list[bytes]]:
@@ -83,7 +82,7 @@ def watch_changes(
         revision = batch.revision + 1
 
 
-def retry(console: session.Session, read: Callable[[], _Result]) -> _Result:
+def retry[Result](console: session.Session, read: Callable[[], Result]) -> Result:
     """Repeat a read until a coordinator responds."""
     while True:
         try:

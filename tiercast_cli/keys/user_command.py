@@ -45,7 +45,7 @@ def reap_orphans() -> None:
 class UserCommand:
     """A running command and its descendants."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", other_children: frozenset[int]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], other_children: frozenset[int]) -> None:
         self.process = process
         self.stopping = False
         """Whether the command was asked to stop. If so, `wait` also stops the daemons that the command started."""
@@ -204,7 +204,7 @@ def start(
             _running[-1] = process.pid
             command = UserCommand(process, other_children)
         yield command
-    except (SystemExit, KeyboardInterrupt):
+    except SystemExit, KeyboardInterrupt:
         if command is not None and command.process.returncode is None:
             command.kill_and_wait()
         raise
@@ -216,7 +216,7 @@ def start(
 
 
 @contextlib.contextmanager
-def start_check(words: Sequence[str], environment: Mapping[str, str]) -> Iterator["subprocess.Popen[bytes]"]:
+def start_check(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
     """Start a short command without input or output while a `UserCommand` runs, and kill it with its descendants after
     the block. The caller must not let the `UserCommand` reap within the block.
     """
@@ -273,7 +273,7 @@ def spawn(
     is_tied: bool = False,
     mark: int = 0,
     output: IO[bytes] | None = None,
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     parent = os.getpid()
 
     def prepare() -> None:

@@ -114,7 +114,7 @@ def _reader(
     selector: selection.Selector,
     style: tuple[str, bool],
     query: dict[str, str],
-) -> "_Reader":
+) -> _Reader:
     is_pinned = selector.site or selector.server or selector.label  # otherwise a role is followed when it moves
     return _Reader(console, target.role, style, query | ({"on": target.server} if is_pinned else {}))
 
@@ -140,7 +140,7 @@ def _select(
 def _print_existing(
     client: api_client.Client,
     target: fleet.Target,
-    reader: "_Reader",
+    reader: _Reader,
     offline: fleet.SkippedRoles,
     selector: selection.Selector,
 ) -> list[fleet.Target]:
@@ -170,7 +170,7 @@ def _find_generated_roles(
         return []  # the caller may be allowed to read logs, but not to list roles
 
 
-def _follow(console: session.Session, client: api_client.Client, readers: Sequence["_Reader"]) -> None:
+def _follow(console: session.Session, client: api_client.Client, readers: Sequence[_Reader]) -> None:
     """Keep printing the new lines of several logs, and retry the servers that are offline. Return only when every
     log has failed with a permanent error.
     """

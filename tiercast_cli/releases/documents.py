@@ -100,7 +100,7 @@ def _format_validation_report(result: reading.Reading) -> str:
     servers = {name for name in document.servers if ("servers", name) not in result.assumed}
     placed = (roles for site in document.structure.values() for name, roles in site.items() if name not in servers)
     roles = len(document.roles) - (sum(map(len, placed)) if result.assumed else 0)
-    counts = ", ".join(map(printing.count, (len(sites), len(servers), roles), ("site", "server", "role")))
+    counts = ", ".join(map(printing.count, (len(sites), len(servers), roles), ("site", "server", "role"), strict=False))
     if not result.valid:
         return f"{text}\n{findings.summary(result.findings)} in {counts}"
     warning_suffix = f", {printing.count(len(result.findings), 'warning')}" if result.findings else ""

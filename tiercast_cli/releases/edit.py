@@ -56,7 +56,7 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     texts = EditedFiles(console, _with_moved_servers(console, client, _files(active)))
     try:
         return _edit_until_done(console, client, choice, (active.revision, texts), rollout)
-    except (errors.TiercastError, KeyboardInterrupt):
+    except errors.TiercastError, KeyboardInterrupt:
         if not texts.has_changes:
             texts.remove()
         elif texts.folder.exists():

@@ -51,7 +51,7 @@ because its value is parsed and can come from the environment.
 def option(field: str, help_text: str = "") -> Callable[[Any], Any]:
     """Return the command-line option for a field of the request. `help_text` replaces the option's usual help."""
     flag, settings = _FLAGS[field]
-    return click.option(flag, field, **settings | ({"help": help_text} if help_text else {}))
+    return click.option(flag, field, **dict(settings, help=help_text) if help_text else settings)
 
 
 replace = option("replace")

@@ -34,7 +34,7 @@ def to_request_fields(text: str, wall: float) -> dict[str, float]:
         return {"seconds": span_s}
     try:
         return {"until": dt.datetime.fromisoformat(text).astimezone().timestamp()}
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise errors.UsageError(f"{text[:40]!r} is not a time or a duration", hint=_HINT) from None
 
 

@@ -4,7 +4,6 @@ Invariant: the wait succeeds only if the coordinator knows all programs, and non
 is known to lack its new version.
 """
 
-import os
 import urllib.parse
 from collections.abc import Iterable, Mapping
 
@@ -12,6 +11,7 @@ from tiercast.api import readers, secrets
 from tiercast.common import wording
 from tiercast.connection import api_client
 from tiercast_cli.console import exits, polling, session
+from tiercast_core.support import prefixes
 
 PAUSE_S = 1.0  # a program checks its secrets only every 20 s
 NAMED = 10  # programs in one line
@@ -59,7 +59,7 @@ def _list_programs(poller: polling.Poller, versions: Mapping[str, int]) -> secre
         answer = poller.get(f"{api_client.ADMIN}/secrets/status?{urllib.parse.urlencode({'prefix': prefix})}")
         return answer.as_(secrets.Status).programs if answer else None
 
-    answers = [first := ask(os.path.commonprefix(list(versions)))]  # noqa: RUF071 these are no paths
+    answers = [first := ask(prefixes.common(versions) if versions else "")]
     if first and first.omitted:
         answers = list(map(ask, versions))
     if len(lists := [one for one in answers if one]) < len(answers):

@@ -13,7 +13,7 @@ Invariant: no slot is free while a transfer waits, and no transfer waits while a
 
 import heapq
 from collections.abc import Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tiercast_core.artifacts import transfer as artifact_transfer
 
@@ -23,8 +23,6 @@ GAIN = 1.2  # a smaller change of the total rate is noise
 PATIENCE_ROUNDS = 2  # a single round can mislead, for example if all added sites have slow lines
 REVIEW_S = 60.0  # how often a search starts from fewer slots, which is the only way to give slots up
 FULL = 0.85  # the share of a configured limit from which more slots are pointless
-
-_Transfer = TypeVar("_Transfer", bound=Hashable)
 
 
 class Rank(NamedTuple):
@@ -99,34 +97,34 @@ def _max_transfers(bytes_per_s: float) -> int:
     return max(MIN_SLOTS, int(bytes_per_s * ROUND_S / artifact_transfer.WINDOW_MIN_BYTES))
 
 
-class Queue(Generic[_Transfer]):
+class Queue[Transfer: Hashable]:
     """The transfers that share one uplink. After each call, `served` holds those that may send."""
 
     def __init__(self, now: float) -> None:
-        self.served: tuple[_Transfer, ...] = ()
-        self._ranks: dict[_Transfer, Rank] = {}
+        self.served: tuple[Transfer, ...] = ()
+        self._ranks: dict[Transfer, Rank] = {}
         """The rank of each transfer, in the order of arrival."""
         self._slots = ConcurrencyTuner(now)
         self._round_began = now
         self._sent_bytes = 0
-        self._unproven_bytes: dict[_Transfer, int] = {}
+        self._unproven_bytes: dict[Transfer, int] = {}
 
     @property
     def deadline(self) -> float:
         """When `end_round` must be called."""
         return self._round_began + ROUND_S
 
-    def join(self, transfer: _Transfer, rank: Rank) -> None:
+    def join(self, transfer: Transfer, rank: Rank) -> None:
         """Add a transfer, or change its rank."""
         if self._ranks.get(transfer) != rank:
             self._ranks[transfer] = rank
             self._choose()
 
-    def leave(self, transfer: _Transfer) -> None:
+    def leave(self, transfer: Transfer) -> None:
         if self._ranks.pop(transfer, None) is not None:
             self._choose()
 
-    def record_sent(self, transfer: _Transfer, sent_bytes: int) -> None:
+    def record_sent(self, transfer: Transfer, sent_bytes: int) -> None:
         """Record sent data. A client requests its first window before anything has arrived, so that data says nothing
         about the uplink. On a thin uplink, it would make every added slot look like a gain.
         """

@@ -16,6 +16,7 @@ import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from typing import IO, Any
 
 import msgspec
@@ -24,7 +25,6 @@ from tiercast import errors
 from tiercast.common import limits, units
 from tiercast_core.artifacts import decompression, manifest, sources
 from tiercast_core.artifacts.manifest import Entry, Kind
-from tiercast_core.support import zstd
 
 _READ_BYTES = 1024 * 1024
 _TAR_HEADER_BYTES = 2 * 1024 * 1024  # tarfile holds the extended headers of a member in memory
@@ -100,7 +100,7 @@ def unpack_stream(
     )
 
 
-def _read_members(file: IO[bytes], members: "_Members") -> None:
+def _read_members(file: IO[bytes], members: _Members) -> None:
     file.seek(0)
     head = file.read(decompression.HEAD_BYTES)
     if unsupported := decompression.unsupported_format(head):

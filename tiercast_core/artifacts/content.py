@@ -97,7 +97,7 @@ def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.
     """
     try:
         pack.verify_checksum(artifacts.pack(digest, base))
-    except (FileNotFoundError, pack.DamagedPackError):
+    except FileNotFoundError, pack.DamagedPackError:
         artifacts.pack(digest, base).unlink(missing_ok=True)
     else:
         return artifacts.pack(digest, base)
@@ -111,7 +111,7 @@ def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.
     except pack.DamagedBaseError:
         artifacts.mark(base, verified=False)
         raise
-    except (errors.DamagedError, FileNotFoundError, IsADirectoryError, NotADirectoryError):
+    except errors.DamagedError, FileNotFoundError, IsADirectoryError, NotADirectoryError:
         verify(artifacts, digest)
         raise
     finally:

@@ -5,9 +5,8 @@ import gzip
 import lzma
 import re
 from collections.abc import Callable, Mapping
+from compression import zstd
 from typing import IO, Any
-
-from tiercast_core.support import zstd
 
 HEAD_BYTES = 512
 """How much of the start of a file the functions need."""

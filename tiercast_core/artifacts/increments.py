@@ -43,7 +43,7 @@ def _write_one(
     except pack.DamagedBaseError:
         artifacts.mark(base, verified=False)
         return _write_one(artifacts, digest, "", known, path)
-    except (errors.DamagedError, FileNotFoundError, IsADirectoryError, NotADirectoryError):
+    except errors.DamagedError, FileNotFoundError, IsADirectoryError, NotADirectoryError:
         try:
             content.verify(artifacts, digest)
         except errors.DamagedError:

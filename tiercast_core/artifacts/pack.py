@@ -18,7 +18,8 @@ import os
 import pathlib
 import re
 from collections.abc import Container, Iterator, Sequence
-from typing import IO, Annotated, TypeVar
+from compression import zstd
+from typing import IO, Annotated
 
 import msgspec
 
@@ -26,7 +27,6 @@ from tiercast import errors
 from tiercast.common import limits
 from tiercast_core.artifacts import manifest, messages, sources
 from tiercast_core.artifacts.manifest import Entry, Kind
-from tiercast_core.support import zstd
 
 MAGIC = b"tiercast-pack/1\n"
 ID_BYTES = 32
@@ -45,7 +45,6 @@ _VERSION = re.compile(rb"[0-9a-f]{8,}|[0-9]+(?:\.[0-9]+)*")
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 _Range = tuple[_Count, _Count, _Count]
-_Record = TypeVar("_Record")
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
@@ -352,7 +351,7 @@ class Reader:
             )
         return _apply_patch(block.patch, _read_reference(self._base, block.reference), block.size)
 
-    def _read_record(self, kind: type[_Record]) -> _Record:
+    def _read_record[Record](self, kind: type[Record]) -> Record:
         length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
         try:
             return msgspec.msgpack.decode(self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind)

@@ -156,7 +156,7 @@ def listing(folder: pathlib.Path) -> list[pathlib.Path]:
     """Return the entries of a folder, or an empty list if the folder does not exist."""
     try:
         return list(folder.iterdir())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

@@ -5,15 +5,12 @@ placements. Everything else is shared.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
 from tiercast_core import names
 from tiercast_core.document import applications, model, second_schema
 
-_Name = TypeVar("_Name", bound=str)
-_Entry = TypeVar("_Entry")
 _Listed = tuple[names.RoleName, ...]
 _DIVIDED = ("applications", "templates", "roles", "structure")
 _SHARED = tuple(name for name in model.Document.__struct_fields__ if name not in {"schema", *_DIVIDED})
@@ -121,14 +118,16 @@ def _merge_section(
     return _merge_entries(old, new, {name for name in old if owner(base, name) not in wanted} - taken, taken)
 
 
-def _merge_entries(
-    old: Mapping[_Name, _Entry], new: Mapping[_Name, _Entry], kept: set[_Name], taken: set[_Name]
-) -> Mapping[_Name, _Entry]:
+def _merge_entries[Name: str, Entry](
+    old: Mapping[Name, Entry], new: Mapping[Name, Entry], kept: set[Name], taken: set[Name]
+) -> Mapping[Name, Entry]:
     result = {name: (new if name in taken else old)[name] for name in sorted(kept | taken)}
     return next((one for one in (old, new) if not model.replaced_names(one, result)), result)
 
 
-def _reuse_equal_entries(result: Mapping[_Name, _Entry], *others: Mapping[_Name, _Entry]) -> Mapping[_Name, _Entry]:
+def _reuse_equal_entries[Name: str, Entry](
+    result: Mapping[Name, Entry], *others: Mapping[Name, Entry]
+) -> Mapping[Name, Entry]:
     """Return a map that equals `result`, and that is one of `others` or at least shares the equal entries with them."""
     for other in others:
         if other == result:

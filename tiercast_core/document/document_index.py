@@ -12,7 +12,7 @@ import itertools
 import operator
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -27,8 +27,6 @@ _SEARCHES = 32  # for more words than this, decoding a block is cheaper than sea
 COORDINATOR, ROUTED, ALIASED_STANDBY = "coordinator", "routed", "aliased standby"
 """The tags of a coordinator role, of a site that is not private, and of a role whose `standby_on` has an alias."""
 
-_Name = TypeVar("_Name", bound=str)
-_Entry = TypeVar("_Entry")
 _RAW = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _encode = msgspec.json.Encoder().encode
 _first = operator.attrgetter("first")
@@ -101,16 +99,16 @@ class _UnsortedError(Exception):
     """The names of a section are not in ascending order, so the document is not canonical."""
 
 
-class Section(Generic[_Name, _Entry]):
+class Section[Name: str, Entry]:
     """One large section of a document. Every lookup decodes its result anew."""
 
     def __init__(self, kind: _Kind, blocks: Sequence[_Block]) -> None:
         self._kind = kind
         self.blocks = blocks
 
-    def by_names(self, wanted: Iterable[_Name]) -> dict[_Name, _Entry]:
+    def by_names(self, wanted: Iterable[Name]) -> dict[Name, Entry]:
         """Return the entries with these names. Unknown names are skipped."""
-        result: dict[_Name, _Entry] = {}
+        result: dict[Name, Entry] = {}
         block: _Block | None = None
         raws: Mapping[str, msgspec.Raw] = {}
         for name in sorted(wanted) if self.blocks else ():
@@ -121,12 +119,12 @@ class Section(Generic[_Name, _Entry]):
                 result[name] = self._kind.one(raws[name])
         return result
 
-    def with_tags(self, tags: set[str]) -> Iterator[tuple[_Name, _Entry]]:
+    def with_tags(self, tags: set[str]) -> Iterator[tuple[Name, Entry]]:
         """Yield the entries that have one of the tags, sorted by name."""
         entries = self._entries(block for block in self.blocks if not tags.isdisjoint(block.tags))
         return (item for item in entries if not tags.isdisjoint(self._kind.tags(item[1])))
 
-    def containing(self, words: Collection[str]) -> Iterator[tuple[_Name, _Entry]]:
+    def containing(self, words: Collection[str]) -> Iterator[tuple[Name, Entry]]:
         """Yield at least the entries that contain one of the words as a whole string, sorted by name."""
         if len(words) > _SEARCHES:
             return self._entries(self.blocks)
@@ -135,11 +133,11 @@ class Section(Generic[_Name, _Entry]):
         }
         return self._entries(found[first] for first in sorted(found))
 
-    def names(self) -> Iterator[_Name]:
+    def names(self) -> Iterator[Name]:
         """Yield the names of all entries in ascending order."""
         return (name for block in self.blocks for name in _RAW.decode(b"{%b}" % block.data))  # type: ignore[misc]  # the names of this section
 
-    def _entries(self, blocks: Iterable[_Block]) -> Iterator[tuple[_Name, _Entry]]:
+    def _entries(self, blocks: Iterable[_Block]) -> Iterator[tuple[Name, Entry]]:
         return (item for block in blocks for item in self._kind.many(b"{%b}" % block.data).items())
 
 
@@ -164,7 +162,7 @@ def build(body: bytes, previous: Index | None = None) -> Index:
     """
     try:
         return _build(body, previous)
-    except (msgspec.DecodeError, RecursionError, _UnsortedError):
+    except msgspec.DecodeError, RecursionError, _UnsortedError:
         return _build(model.canonical(model.decode(body)), None)  # an error then has its usual position
 
 

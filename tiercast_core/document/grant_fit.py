@@ -106,7 +106,7 @@ def _changes_back(earlier: object, active: object, new: object) -> bool:
         return any(_changes_back(*(one.get(key) for one in maps)) for key in set().union(*maps))
     lists = [one for one in values if isinstance(one, list | tuple)]
     if len(lists) == len(values) and len(set(map(len, lists))) == 1:
-        return any(map(_changes_back, *lists))
+        return any(map(_changes_back, *lists, strict=False))
     old_words, active_words, new_words = (set(_words(one)) for one in values)
     return bool((old_words - active_words) & new_words)
 

@@ -62,7 +62,7 @@ class Window(msgspec.Struct, frozen=True):
     periods: tuple[Period, ...]
 
     @classmethod
-    def parse(cls, text: str) -> "Window":
+    def parse(cls, text: str) -> Window:
         """Parse a maintenance window. Raises `UsageError` if the text is not a valid window."""
         return _parse(text)
 

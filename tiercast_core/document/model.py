@@ -15,7 +15,7 @@ import itertools
 import operator
 import typing
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -33,9 +33,6 @@ NO_NEW_PRIVILEGES_VARIABLE = "TIERCAST_NO_NEW_PRIVILEGES"
 """The entry in a program's `environment` by which the compiler forces `sandbox.no_new_privileges`. """
 CORE_TYPES = ("mic", "ic", "dc", "ws")
 
-_Derived = TypeVar("_Derived")
-_Immutable = TypeVar("_Immutable", bound=msgspec.Struct)
-_Name = TypeVar("_Name")
 
 SiteType = Literal["master", "communication", "master_communication"]
 Stage = (
@@ -472,14 +469,16 @@ def decode(body: bytes) -> Document:
         raise msgspec.DecodeError(str(error)) from error
 
 
-def cached_on_argument(compute: Callable[[_Immutable], _Derived]) -> Callable[[_Immutable], _Derived]:
+def cached_on_argument[Immutable: msgspec.Struct, Derived](
+    compute: Callable[[Immutable], Derived],
+) -> Callable[[Immutable], Derived]:
     """Decorate a function of a document or of a difference, so that the argument keeps the result. The result must not
     refer to the argument, or both would stay in memory until the next garbage collection.
     """
 
     @functools.wraps(compute)
-    def kept(document: _Immutable) -> _Derived:
-        results: dict[str, _Derived] = vars(document)
+    def kept(document: Immutable) -> Derived:
+        results: dict[str, Derived] = vars(document)
         if key not in results:
             results[key] = compute(document)
         return results[key]
@@ -511,7 +510,7 @@ def _decode_by_parts(body: bytes, earlier: Document | None) -> tuple[Document, M
             else:
                 parts = _SECTION.decode(encodings[section])
                 sections[section] = _decode_section(parts, decoder, known.get(section, {}), entries[section])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return decode(body), {}  # to get an error with the position in the whole document
     document = Document(**sections)
     vars(document)["entries"] = entries
@@ -523,16 +522,16 @@ def _cached_section(document: Document | None, name: str) -> Mapping[str, Any]:
     return result
 
 
-def replaced_names(old: Mapping[_Name, object], new: Mapping[_Name, object]) -> set[_Name]:
+def replaced_names[Name](old: Mapping[Name, object], new: Mapping[Name, object]) -> set[Name]:
     """Return the names of the entries that are added or removed, or that are not the same object in both maps."""
     if old is new:
         return set()
     if list(old) == list(new):
-        return set(itertools.compress(new, map(operator.is_not, old.values(), new.values())))
+        return set(itertools.compress(new, map(operator.is_not, old.values(), new.values(), strict=False)))
     return {name for name, entry in new.items() if old.get(name) is not entry} | (old.keys() - new.keys())
 
 
-def changed_names(old: Mapping[_Name, object], new: Mapping[_Name, object]) -> set[_Name]:
+def changed_names[Name](old: Mapping[Name, object], new: Mapping[Name, object]) -> set[Name]:
     """Return the names of the entries that are added, removed or changed."""
     return {name for name in replaced_names(old, new) if old.get(name) != new.get(name)}
 

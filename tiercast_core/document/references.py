@@ -90,7 +90,7 @@ def in_params(params: Params) -> frozenset[str]:
     try:
         if not may_be_in_body(_encode(params)):  # ten times faster than searching each text
             return frozenset()
-    except (ValueError, OverflowError):  # these parameters cannot be encoded; S19 reports why
+    except ValueError, OverflowError:  # these parameters cannot be encoded; S19 reports why
         return frozenset()
     return frozenset(reference for _path, text in referencing_strings(params) for reference in in_text(text))
 

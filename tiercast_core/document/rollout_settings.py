@@ -78,7 +78,7 @@ def find_zone(name: str) -> dt.tzinfo | None:
     """Return the IANA time zone with this name, or None if there is none."""
     try:
         return dt.UTC if name == UTC else zoneinfo.ZoneInfo(name)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         return None
 
 

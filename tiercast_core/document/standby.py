@@ -39,7 +39,7 @@ class Marker(msgspec.Struct, frozen=True, array_like=True):
     count: int = 0
     """A counter that increases while the copy is in use, so that an old image of the copy can be recognised."""
 
-    def continues(self, earlier: "Marker") -> bool:
+    def continues(self, earlier: Marker) -> bool:
         """Return whether this marker belongs to the same copy as `earlier`, and is at least as recent."""
         return self.id == earlier.id and self.count >= earlier.count
 

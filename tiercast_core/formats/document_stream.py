@@ -50,13 +50,13 @@ class Text:
         self.is_settings = False
         """Whether the text is a file of `kv apply`, whose scalars and keys count only as they are spelled."""
 
-    def fresh_copy(self) -> "Text":
+    def fresh_copy(self) -> Text:
         """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
         copy = Text(self.file, self.text, lines_before=self.lines_before)
         copy.is_settings = self.is_settings
         return copy
 
-    def copy_findings(self, other: "Text") -> None:
+    def copy_findings(self, other: Text) -> None:
         """Copy the errors and warnings from `other`, which is another attempt to parse the same text."""
         for finding in other.findings.result():
             self.findings.add(finding)

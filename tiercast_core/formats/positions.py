@@ -22,7 +22,7 @@ class PositionNode(msgspec.Struct, frozen=True, gc=False):
     column: int
     key_line: int = 0
     key_column: int = 0
-    below: "dict[str, PositionNode] | list[PositionNode] | None" = None
+    below: dict[str, PositionNode] | list[PositionNode] | None = None
     written: str = ""
     """The original spelling of a number, boolean or null, such as `0644` for the number 644. In a settings
     file, an unquoted text has its spelling too.

@@ -28,7 +28,7 @@ def parse(text: str) -> dict[str, Any] | None:
         return None
     try:
         return _Values(text).document()
-    except (_UnsupportedError, scalars.NumberRangeError, yaml.YAMLError):
+    except _UnsupportedError, scalars.NumberRangeError, yaml.YAMLError:
         return None
 
 

@@ -178,7 +178,7 @@ class AckBatch:
         self._count([data for _, data, _ in waiting])
         try:
             acks = [(link_id, wire.decode_ack_frame(data), now) for link_id, data, now in waiting]
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             self._decode_individually(waiting)
         else:
             self._take(acks)
@@ -191,7 +191,7 @@ class AckBatch:
         for link_id, data, now in waiting:
             try:
                 state = wire.decode_ack_frame(data)
-            except (msgspec.DecodeError, ValueError, RecursionError):
+            except msgspec.DecodeError, ValueError, RecursionError:
                 self._refuse(link_id, data)
             else:
                 self._take([(link_id, state, now)])
@@ -202,6 +202,6 @@ class AckBatch:
         for link_id, (data, now) in waiting.items():
             try:
                 beats.append((link_id, wire.decode_beat(data[wire.HEADER_BYTES :]), now))
-            except (msgspec.DecodeError, ValueError, RecursionError):
+            except msgspec.DecodeError, ValueError, RecursionError:
                 self._refuse(link_id, data)
         self._take_beats(beats)

@@ -92,7 +92,7 @@ class DriverEnv(msgspec.Struct, frozen=True):
 class EventForwarder:
     """Forwards the connection events of one listener or one connection attempt to the driver."""
 
-    def __init__(self, driver: "Driver", dial_number: int | None) -> None:
+    def __init__(self, driver: Driver, dial_number: int | None) -> None:
         self._driver = driver
         self._dial = dial_number
 
@@ -467,7 +467,7 @@ class Driver:
 
     # --- closing --------------------------------------------------------------------------------------------------
 
-    def _spawn(self, coroutine: "asyncio._CoroutineLike[None]") -> None:
+    def _spawn(self, coroutine: asyncio._CoroutineLike[None]) -> None:
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -18,14 +18,11 @@ import enum
 import math
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from tiercast.common import limits
 
 OVERLOAD = 16
 """The number of waiting new handshakes at which the process counts as overloaded."""
-
-Handshake = TypeVar("Handshake", bound=Hashable)
 
 
 class HandshakeAction(enum.Enum):
@@ -38,7 +35,7 @@ class HandshakeAction(enum.Enum):
     """
 
 
-class HandshakeQueue(Generic[Handshake]):
+class HandshakeQueue[Handshake: Hashable]:
     """The TLS handshakes that are waiting for CPU time, in the order in which the process continues them."""
 
     def __init__(self) -> None:

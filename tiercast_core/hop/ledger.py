@@ -33,7 +33,7 @@ import hashlib
 import re
 import zlib
 from collections.abc import Collection, Mapping, Sequence
-from typing import TypeVar
+from compression import zstd
 
 import msgspec
 
@@ -45,7 +45,7 @@ from tiercast_core.host import logs
 from tiercast_core.propagation import mirror
 from tiercast_core.propagation.protocol import effective, objects
 from tiercast_core.propagation.transfer import encoding as encodings
-from tiercast_core.support import format_number, zstd
+from tiercast_core.support import format_number
 from tiercast_core.trust import signing
 
 HEAD = "head"
@@ -76,7 +76,6 @@ _RAW_FRAME = b"\x28\xb5\x2f\xfd\xa0"
 _PER_REVISION_KEYS = frozenset({mirror.TARGET_KEY, mirror.RECORD_KEY})
 _BODY_NAME = re.compile(r"bodies/([0-9a-f]{64})\.zst")
 
-_T = TypeVar("_T")
 
 _LOG = logs.Log("ledger")
 
@@ -111,7 +110,7 @@ class _StateFile(msgspec.Struct, frozen=True, array_like=True):
     small: Mapping[names.Digest, bytes] = {}
     """The compressed documents that are stored inside the state file. This field is used only in the file `newest`.
     """
-    deltas: Mapping[names.Digest, "_Delta"] = {}
+    deltas: Mapping[names.Digest, _Delta] = {}
     """The documents that are stored inside the state file as deltas against another stored document. This field is
     used only in the file `newest`.
     """
@@ -421,11 +420,11 @@ class ConfigCache:
         known = [digest for digest in self._head.bodies if digest in existing]
         return [*sorted(existing.difference(known)), *known]
 
-    def _read(self, name: str, kind: type[_T]) -> _T | None:
+    def _read[T](self, name: str, kind: type[T]) -> T | None:
         data = self._disk.read(name)
         return None if data is None else self._decode(name, data, _strip_checksum(data), kind)
 
-    def _decode(self, name: str, data: bytes, payload: bytes | None, kind: type[_T]) -> _T | None:
+    def _decode[T](self, name: str, data: bytes, payload: bytes | None, kind: type[T]) -> T | None:
         """Decode the payload of a file. If the file has no intact payload, move it aside and return None."""
         if payload is not None:
             try:

@@ -111,14 +111,14 @@ def unix_peer(connected: socket.socket) -> UnixPeer:
 class LinkEvents(Protocol):
     """The callbacks of a connection, in the order in which they are called."""
 
-    def opened(self, link: "Link") -> None:
+    def opened(self, link: Link) -> None:
         """Handle a new connection. This is called after the peer has been authenticated and before any frame is
         delivered.
         """
 
-    def received(self, link: "Link", frame: messages.AnyFrame) -> None: ...
+    def received(self, link: Link, frame: messages.AnyFrame) -> None: ...
 
-    def closed(self, link: "Link", reason: str) -> None:
+    def closed(self, link: Link, reason: str) -> None:
         """Handle the end of a connection. This is called exactly once for every opened connection, whichever side
         closed it.
         """

@@ -163,7 +163,7 @@ class Server:
         for _ in range(ACCEPT_BATCH):
             try:
                 connected, address = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:  # out of file descriptors or memory; retry when some may be free
                 _LOG.warning("cannot accept connections", reason=redaction.reason(error))

@@ -18,5 +18,5 @@ def read(directory: pathlib.Path) -> int | None:
     """Return the number, or None if the worker process does not report one."""
     try:
         return int((directory / FILE).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

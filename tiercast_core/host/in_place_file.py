@@ -27,7 +27,7 @@ class InPlaceFile:
         """Return whether the path still leads to this file, and the file is private, writable and of the same size."""
         try:
             status = os.lstat(self._path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         actual = (status.st_dev, status.st_ino, status.st_size, status.st_mode, status.st_nlink, status.st_uid)
         return actual == self._expected and os.access(self._path, os.W_OK)  # the path may be mounted read-only now

@@ -65,7 +65,7 @@ def holder_pid(directory: str | pathlib.Path) -> int | None:
     try:
         recorded_pid = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()
         lock_lines = pathlib.Path("/proc/locks").read_text(encoding="ascii").splitlines()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     holders = (line.split()[4] for line in lock_lines if " FLOCK " in line and "->" not in line)
     is_held = recorded_pid in holders and _may_have_open(recorded_pid, pathlib.Path(directory) / FILE)

@@ -44,7 +44,7 @@ class Log:
         self._logger = logging.getLogger(f"{ROOT}.{name}")
         self._facts = dict(facts or {})
 
-    def bind(self, **facts: Fact) -> "Log":
+    def bind(self, **facts: Fact) -> Log:
         """Return a copy of this logger that also adds the given fields to every line."""
         bound = Log.__new__(Log)
         bound._logger = self._logger  # noqa: SLF001 the class's own field

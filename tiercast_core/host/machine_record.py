@@ -32,7 +32,7 @@ class Facts(msgspec.Struct, frozen=True):
     interfaces: tuple[str, ...] = ()
     """The hardware addresses of the network interfaces."""
 
-    def is_different_machine(self, other: "Facts") -> bool:
+    def is_different_machine(self, other: Facts) -> bool:
         """Return whether the facts belong to different machines. An added or removed interface is no difference."""
         pairs = (
             (self.directory, other.directory),
@@ -71,7 +71,7 @@ def load(root: pathlib.Path) -> Record | None:
     """Return the record in the server's directory, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode((root / FILE).read_bytes(), type=Record)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

@@ -16,7 +16,7 @@ PREFIX: Final = "builtin:"
 _PACKAGES: Final = (*_own_client.PACKAGES, "bench")
 
 
-def is_builtin(point: "importlib.metadata.EntryPoint") -> bool:
+def is_builtin(point: importlib.metadata.EntryPoint) -> bool:
     """Return whether an entry point belongs to Tiercast."""
     return point.module.partition(".")[0] in _PACKAGES
 
@@ -28,13 +28,13 @@ def prepare_for(*modules: str) -> None:
 
 
 def find(
-    points: Iterable["importlib.metadata.EntryPoint"], name: str, *, builtin: bool
-) -> "importlib.metadata.EntryPoint | None":
+    points: Iterable[importlib.metadata.EntryPoint], name: str, *, builtin: bool
+) -> importlib.metadata.EntryPoint | None:
     """Return Tiercast's entry point with this name, or that of another package if `builtin` is false."""
     return next((point for point in points if point.name == name and is_builtin(point) == builtin), None)
 
 
-def warning(group: str, point: "importlib.metadata.EntryPoint") -> str:
+def warning(group: str, point: importlib.metadata.EntryPoint) -> str:
     """Return the warning for a command of another package that hides a built-in command of `group`."""
     return (
         f"warning: `{group} {point.name}` comes from {point.module}; "

@@ -27,7 +27,7 @@ def read(data: bytes) -> str:
         raise errors.UsageError(
             "the private key is encrypted", hint="decrypt the key with `openssl pkey -in FILE -out DECRYPTED`"
         ) from None
-    except (ValueError, exceptions.UnsupportedAlgorithm):
+    except ValueError, exceptions.UnsupportedAlgorithm:
         raise errors.UsageError("the private key is damaged or of an unsupported type") from None
     form = serialization.PrivateFormat.PKCS8
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption()).decode()
@@ -50,6 +50,6 @@ def matches_certificate(key_pem: str, cert_pem: str) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem.encode())
         public = certificate.public_key()
-    except (ValueError, exceptions.UnsupportedAlgorithm):
+    except ValueError, exceptions.UnsupportedAlgorithm:
         raise errors.UsageError("the certificate is damaged, or its public key is of an unsupported type") from None
     return serialization.load_pem_private_key(key_pem.encode(), None).public_key() == public

@@ -42,7 +42,7 @@ def stat(pid: int | str) -> Stat | None:
     try:
         with open(f"{PROC}/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would double the cost
             text = file.read()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     # The command name may hold spaces and brackets; what follows its last bracket is plain.
     fields = text[text.rindex(b")") + 2 :].split()
@@ -53,7 +53,7 @@ def handles_signal(pid: int, number: int) -> bool:
     """Return whether a process blocks, ignores or catches one of the signals 1 to 31, or no longer exists."""
     try:
         fields = (PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return any(int(mask) >> (number - 1) & 1 for mask in fields[29:32])
 
@@ -64,7 +64,7 @@ def memory_bytes(pid: int, page_bytes: int) -> int | None:
     """
     try:
         return int((PROC / (str(pid) if pid else "self") / "statm").read_bytes().split()[1]) * page_bytes
-    except (FileNotFoundError, ProcessLookupError, PermissionError, IndexError):
+    except FileNotFoundError, ProcessLookupError, PermissionError, IndexError:
         return None
 
 
@@ -74,7 +74,7 @@ def environment(pid: int) -> tuple[bytes, ...]:
     """
     try:
         return tuple((PROC / str(pid) / "environ").read_bytes().split(b"\0"))
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return ()
 
 

@@ -19,7 +19,7 @@ def report(path: str) -> int:
             link.sendall(b'{"verb": "ready"}\n')
             response = json.loads(responses.readline())
             obstacle = response["detail"] or response["told"]
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             obstacle = "no coordinator is running in this directory"
         except (OSError, ValueError) as error:
             from tiercast.common import redaction  # noqa: PLC0415 only where something went wrong

@@ -133,7 +133,7 @@ class Folder:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(name, dir_fd=self.descriptor)
 
-    def rename(self, name: str, new_name: str, target: "Folder | None" = None) -> None:
+    def rename(self, name: str, new_name: str, target: Folder | None = None) -> None:
         os.replace(name, new_name, src_dir_fd=self.descriptor, dst_dir_fd=(target or self).descriptor)
 
     def move_in(self, source: pathlib.Path, name: str) -> None:
@@ -155,14 +155,14 @@ class Folder:
         """Create a private directory with a random name, and return that name."""
         return pathlib.Path(tempfile.mkdtemp(prefix=prefix, dir=f"/proc/self/fd/{self.descriptor}")).name
 
-    def child(self, name: str, *, create: bool = False) -> "Folder":
+    def child(self, name: str, *, create: bool = False) -> Folder:
         """Open a subdirectory."""
         try:
             return Folder(open_child(self.descriptor, name, create=create), self.path / name)
         except NotADirectoryError:
             raise UnsafePathError(f"{self.path / name} is a link or a file instead of a directory") from None
 
-    def walk(self) -> Iterator[tuple["Folder", str]]:
+    def walk(self) -> Iterator[tuple[Folder, str]]:
         """Yield the directory and the name of every entry below this one. A directory follows its content."""
         pending = [(self, self.names())]
         try:

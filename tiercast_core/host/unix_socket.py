@@ -127,7 +127,7 @@ def connect(connected: socket.socket, path: str, directory: str | pathlib.Path) 
     for _ in range(round(BACK_S / PAUSE_S)):
         try:
             connected.connect(path)
-        except (FileNotFoundError, ConnectionRefusedError):  # or it does not listen yet
+        except FileNotFoundError, ConnectionRefusedError:  # or it does not listen yet
             if lock.holder_pid(directory) is None:
                 raise
         else:

@@ -27,7 +27,7 @@ class State(enum.StrEnum):
     NEEDS_RECOVERY = "this coordinator needs recovery"
 
     @classmethod
-    def _missing_(cls, _value: object) -> "State":
+    def _missing_(cls, _value: object) -> State:
         return cls.ACTIVE
 
 

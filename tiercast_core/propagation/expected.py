@@ -53,7 +53,7 @@ class ExpectedRevisions:
         return effective.version(target, target.prepared), target.prepared.digest
 
     def changed_servers(
-        self, before: "ExpectedRevisions", servers: Iterable[tuple[names.ServerId, names.SiteName]]
+        self, before: ExpectedRevisions, servers: Iterable[tuple[names.ServerId, names.SiteName]]
     ) -> tuple[names.ServerId, ...]:
         """Return the servers whose expected revision has changed. `before` is the `ExpectedRevisions` object for the
         previous signed target.

@@ -123,7 +123,7 @@ class _Membership(msgspec.Struct, frozen=True):
     @classmethod
     def build(
         cls, admissions: Mapping[names.ServerId, mirror.SignedAdmission], revoked: frozenset[names.ServerId]
-    ) -> "_Membership":
+    ) -> _Membership:
         """Build the index from the current membership records and the revoked identities."""
         expelled, parked = objects.AdmissionState.EXPELLED, objects.AdmissionState.PARKED
         unrevoked = {server: item.content for server, item in admissions.items() if server not in revoked}

@@ -139,7 +139,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         recovered = () if self.target is None else self.target.content.recovered
         return bool(recovered) and objects.is_unrecovered(held, recovered)
 
-    def with_object(self, signed: AnySigned) -> "Content":
+    def with_object(self, signed: AnySigned) -> Content:
         """Return a copy of this content in which `signed` replaces the previous object of its kind. The caller must
         have checked that `signed` is newer.
         """
@@ -154,7 +154,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
                 merged = Admissions({**self.admissions, signed.content.server_id: signed})
                 return msgspec.structs.replace(self, admissions=merged)
 
-    def with_objects(self, signed: tuple[AnySigned, ...]) -> "Content":
+    def with_objects(self, signed: tuple[AnySigned, ...]) -> Content:
         """Return a copy of this content in which each object in `signed` replaces its previous version. Membership
         records are merged in one step, because there may be thousands.
         """
@@ -173,7 +173,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         merged = Admissions({**self.admissions, **admissions}) if admissions else self.admissions
         return Content(trust, target, record, merged)
 
-    def with_running(self, pointer: objects.RevisionPointer | None) -> "Content":
+    def with_running(self, pointer: objects.RevisionPointer | None) -> Content:
         """Return a copy of these signed objects that tells a server's worker processes to run the revision
         `pointer`. If `pointer` is None, the workers run the active revision.
         """

@@ -45,7 +45,7 @@ class LastGoodParams(msgspec.Struct, frozen=True):
 
     type: str
     params: artifact_references.Params
-    latest: "LastGoodParams | None" = None
+    latest: LastGoodParams | None = None
     """Newer parameters with which the role starts while the server waits for a download."""
 
 

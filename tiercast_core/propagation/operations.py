@@ -8,7 +8,7 @@ table. A request that is not in the table is denied. The module is pure.
 import dataclasses
 import enum
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -31,10 +31,6 @@ from tiercast_core.propagation.protocol import (
     versions,
 )
 from tiercast_core.trust import signing
-
-Request = TypeVar("Request")
-Response = TypeVar("Response")
-_Value = TypeVar("_Value")
 
 
 class SenderKind(enum.Enum):
@@ -70,7 +66,7 @@ class RejectedError(Exception):
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
-class Operation(Generic[Request, Response]):
+class Operation[Request, Response]:
     """One row of the table. A message of the type `bytes` is sent as it is, and one of `NoneType` is empty."""
 
     name: str
@@ -115,9 +111,9 @@ class Operation(Generic[Request, Response]):
             return value or b""
         return msgspec.msgpack.encode(value) if self.binary else msgspec.json.encode(value)
 
-    def _decode(self, data: bytes, kind: type[_Value], failure: type[errors.TiercastError]) -> _Value:
+    def _decode[Value](self, data: bytes, kind: type[Value], failure: type[errors.TiercastError]) -> Value:
         if kind in {bytes, _Empty}:
-            return cast("_Value", data if kind is bytes else None)
+            return cast("Value", data if kind is bytes else None)
         try:
             return msgspec.msgpack.decode(data, type=kind) if self.binary else msgspec.json.decode(data, type=kind)
         except msgspec.DecodeError as error:

@@ -4,6 +4,8 @@ A package comes from another server of the site or from the coordinator. It hold
 processes need, so it is as trustworthy as any other revision. It never changes the target that a server has accepted.
 """
 
+from compression import zstd
+
 import msgspec
 
 from tiercast import errors
@@ -11,7 +13,6 @@ from tiercast.common import limits
 from tiercast_core.propagation import mirror, site_reader
 from tiercast_core.propagation.protocol import effective, objects
 from tiercast_core.propagation.transfer import encoding
-from tiercast_core.support import zstd
 from tiercast_core.trust import signing
 
 PACKAGE_BYTES = 2 * limits.DOCUMENT_BYTES
@@ -68,7 +69,7 @@ def unpack(data: bytes, accepted: mirror.Content, keyring: signing.Keyring) -> V
         package = msgspec.msgpack.decode(data, type=Package)
         record, target = (mirror.verify(raw, keyring) for raw in package.signed)
         body = zstd.ZstdDecompressor().decompress(package.body, max_length=limits.DOCUMENT_BYTES)
-    except (ValueError, msgspec.DecodeError, zstd.ZstdError, errors.SignatureError):
+    except ValueError, msgspec.DecodeError, zstd.ZstdError, errors.SignatureError:
         return None
     if not (isinstance(record, mirror.SignedRecord) and isinstance(target, mirror.SignedTarget)):
         return None

@@ -61,6 +61,6 @@ def verify_offer(
         if content.record != digest:
             return None
         metadata = objects.decode_record(record_envelope.payload)
-    except (errors.SignatureError, msgspec.DecodeError):
+    except errors.SignatureError, msgspec.DecodeError:
         return None
     return mirror.SignedRecord(record, metadata), mirror.SignedTarget(target, content)

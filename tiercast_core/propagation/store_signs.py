@@ -63,7 +63,7 @@ class TermHeartbeats:
             if claimed.store is None or not self._is_newer(claimed.store):
                 return False
             return self.record(objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH)), raw)
-        except (errors.SignatureError, msgspec.DecodeError):
+        except errors.SignatureError, msgspec.DecodeError:
             return False
 
     def _is_newer(self, point: objects.StorePoint) -> bool:

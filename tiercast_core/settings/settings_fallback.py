@@ -21,7 +21,7 @@ import enum
 import itertools
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -45,9 +45,6 @@ class Values(Protocol):
     @property
     def keys(self) -> Mapping[str, str | None]:
         """The keys of the folder, which one JSON variable may hold together."""
-
-
-V = TypeVar("V", bound=Values)
 
 
 class Step(enum.Enum):
@@ -78,14 +75,14 @@ class Failure(msgspec.Struct, frozen=True):
     """For how long a later run must be ready to show that it does not fail in the same way."""
 
 
-class Previous(NamedTuple, Generic[V]):
+class Previous[V: Values](NamedTuple):
     """The good values that the saved ones have replaced."""
 
     values: V
     until: float
 
 
-class SetAside(NamedTuple, Generic[V]):
+class SetAside[V: Values](NamedTuple):
     """The latest values, whose keys were rejected before their secrets were rotated."""
 
     values: V
@@ -93,7 +90,7 @@ class SetAside(NamedTuple, Generic[V]):
     until: float
 
 
-class Fallback(Generic[V]):
+class Fallback[V: Values]:
     """The settings of one program under one release. All times are seconds of a monotonic clock.
 
     After each call, the caller stores `saved` with `is_saved_stable`, `previous` and `recent`, and reports `in_use`,

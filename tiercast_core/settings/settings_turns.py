@@ -12,7 +12,7 @@ Invariants:
 import hashlib
 import math
 from collections.abc import Mapping
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -29,9 +29,6 @@ class Values(settings_fallback.Values, Protocol):
         """The result of `compute_digest`."""
 
 
-V = TypeVar("V", bound=Values)
-
-
 def compute_digest(keys: Mapping[str, str | None], secrets_state: str = "") -> str:
     """Return a name for a state of the folder, which is the same for all replicas and reveals no secret."""
     return hashlib.sha256(msgspec.msgpack.encode((sorted(keys.items()), secrets_state))).hexdigest()[:32]
@@ -43,7 +40,7 @@ reach this replica a moment later.
 """
 
 
-class TurnTaker(Generic[V]):
+class TurnTaker[V: Values]:
     """The turns of one replica. Its owner calls `observe` after each change of the `Fallback` or of the readiness,
     and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Fallback`.
     """

@@ -119,7 +119,7 @@ def report(listener: Listener, error: BaseException) -> None:
         )
 
 
-def report_task(listener: Listener, task: "asyncio.Task[Any]") -> None:
+def report_task(listener: Listener, task: asyncio.Task[Any]) -> None:
     """Report the exception of a finished task that has handled a connection, if it has one."""
     if not task.cancelled() and (error := task.exception()) is not None:
         report(listener, error)

@@ -10,9 +10,7 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Worker:
@@ -26,13 +24,13 @@ class Worker:
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
-    def submit(self, act: Callable[[], T]) -> "asyncio.Future[T]":
+    def submit[T](self, act: Callable[[], T]) -> asyncio.Future[T]:
         """Start `act` in the thread and return a future for its result."""
         done: asyncio.Future[T] = self._loop.create_future()
         self._acts.put((done, act))
         return done
 
-    async def run(self, act: Callable[[], T]) -> T:
+    async def run[T](self, act: Callable[[], T]) -> T:
         """Run `act` in the thread and wait for its result. If the waiting task is cancelled, `act` keeps running."""
         return await self.submit(act)
 
@@ -53,7 +51,7 @@ class Worker:
                 self._loop.call_soon_threadsafe(_finish, done, result)
 
 
-def _finish(done: asyncio.Future[T], result: T) -> None:
+def _finish[T](done: asyncio.Future[T], result: T) -> None:
     if not done.done():
         done.set_result(result)
 

@@ -6,19 +6,17 @@ With Python's 5 ms, the loop handles only 200 events a second, which the heartbe
 
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 import anyio.to_thread
 
 SWITCH_INTERVAL_S: Final = 0.0002
 
-_T = TypeVar("_T")
-_Arguments = TypeVarTuple("_Arguments")
 _earlier_intervals_s: Final[list[float]] = []
 """One item for each running computation. The first is the interval that applies without any."""
 
 
-async def run(function: Callable[[*_Arguments], _T], *arguments: *_Arguments) -> _T:
+async def run[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Like `anyio.to_thread.run_sync`."""
     _earlier_intervals_s.append(sys.getswitchinterval())
     sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -134,7 +134,7 @@ class Acceptor:
         self._pause = None
         try:
             connected, address = self._listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return
         except OSError:
             self._loop.remove_reader(self._listener)

@@ -95,7 +95,7 @@ class Authority(msgspec.Struct, frozen=True):
         disk.write(AUTHORITY_DIRECTORY + "cluster", self.cluster.encode())
 
     @classmethod
-    def load(cls, disk: effects.Disk) -> "Authority":
+    def load(cls, disk: effects.Disk) -> Authority:
         """Load the cluster's CA and signing keys from disk. Raises `NotFoundError` if this server does not have the
         keys, and `DamagedError` if the files cannot be read.
         """
@@ -114,7 +114,7 @@ class Authority(msgspec.Struct, frozen=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def decode(cls, data: bytes) -> "Authority":
+    def decode(cls, data: bytes) -> Authority:
         """Decode the cluster's private keys from the output of `encode`. Raises `DamagedError` if the data cannot
         be read, and `NewerError` if a newer version of Tiercast wrote the data.
         """
@@ -138,7 +138,7 @@ class Authority(msgspec.Struct, frozen=True):
         """
         return certificates.without_path_limit(_issuer(self))
 
-    def with_new_ca(self, wall_s: float) -> "Authority":
+    def with_new_ca(self, wall_s: float) -> Authority:
         """Rotate the CA: return a copy of this authority with a new CA, which the current CA cross-certifies. The
         signing key is unchanged.
         """
@@ -154,7 +154,7 @@ class Authority(msgspec.Struct, frozen=True):
             self.former_secret_keys,
         )
 
-    def with_new_signer(self) -> "Authority":
+    def with_new_signer(self) -> Authority:
         """Rotate the signing key: return a copy of this authority with a new signing key. The key that encrypts
         secrets is derived from the signing key, so it changes too. The CA is unchanged.
         """
@@ -194,7 +194,7 @@ class Identity(msgspec.Struct, frozen=True):
         disk.write(CURRENT_FILE, msgspec.msgpack.encode((self.key_pem, self.cert_pem, self.ca_pem)))
 
     @classmethod
-    def load(cls, disk: effects.Disk) -> "Identity":
+    def load(cls, disk: effects.Disk) -> Identity:
         """Load the identity. Raises `NotFoundError` if there is none, or `DamagedError` if the key, certificate
         and CA do not match.
         """

@@ -267,7 +267,7 @@ def is_signed_by(cert_pem: bytes, ca_pem: bytes) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
-    except (exceptions.InvalidSignature, ValueError):  # the latter if the subject names differ
+    except exceptions.InvalidSignature, ValueError:  # the latter if the subject names differ
         return False
     return True
 

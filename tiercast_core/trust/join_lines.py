@@ -145,7 +145,7 @@ def is_valid_leave(public: bytes, signature: bytes, cluster: names.ClusterId, se
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
         key.verify(signature, _leave_bytes_to_sign(cluster, server_id), ec.ECDSA(hashes.SHA256()))
-    except (exceptions.InvalidSignature, exceptions.UnsupportedAlgorithm, ValueError, TypeError):
+    except exceptions.InvalidSignature, exceptions.UnsupportedAlgorithm, ValueError, TypeError:
         return False
     return True
 

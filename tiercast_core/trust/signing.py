@@ -168,7 +168,7 @@ class Keyring:
         }
 
     @classmethod
-    def from_trusted_bundle(cls, raw: bytes, cluster: names.ClusterId) -> "Keyring":
+    def from_trusted_bundle(cls, raw: bytes, cluster: names.ClusterId) -> Keyring:
         """Build a keyring from a signed trust bundle that comes from a trusted source, such as the local disk or an
         identity file.
 
@@ -196,7 +196,7 @@ class Keyring:
         _check(key, envelope)
         return envelope.payload
 
-    def verify_update(self, raw: bytes) -> "Keyring":
+    def verify_update(self, raw: bytes) -> Keyring:
         """Verify a trust bundle that is at least as new as this keyring, and return the bundle's keyring. The
         bundle must be signed by a key that this keyring trusts, either directly or through a chain of
         endorsements. A key or a CA that this keyring has retired stays retired.

@@ -37,7 +37,7 @@ class _ProviderCallCounter:
 @contextlib.asynccontextmanager
 async def connect_to_provider(
     ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
-) -> AsyncIterator["provider_client.Provider"]:
+) -> AsyncIterator[provider_client.Provider]:
     """Connect to the identity provider for the duration of one request. Raises `TooManyAttemptsError` if there are too
     many calls to the provider, or any error of `connect_to_provider.discover`.
     """

@@ -75,7 +75,7 @@ def _signed_claims(text: str, keys: jwk.KeySet) -> dict[str, Any]:
     registry.max_header_length = HEADER_BYTES
     try:
         return jwt.decode(text, keys, registry=registry).claims
-    except (jose_errors.BadSignatureError, jose_errors.InvalidKeyIdError):
+    except jose_errors.BadSignatureError, jose_errors.InvalidKeyIdError:
         raise _rejection_error("is not signed with a key that the provider publishes", "log in again") from None
     except _MALFORMED:
         raise _rejection_error(

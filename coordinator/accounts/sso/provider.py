@@ -10,7 +10,7 @@ import base64
 import contextlib
 import hashlib
 import urllib.parse
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,7 +19,6 @@ from coordinator.auth import sso
 from tiercast import errors
 
 _CHECK_SETTINGS = "ask an administrator to compare `tiercast sso show` with the provider's settings"
-_Shape = TypeVar("_Shape")
 
 
 class _Metadata(msgspec.Struct, frozen=True):
@@ -155,7 +154,7 @@ def _check_metadata(metadata: _Metadata, issuer: str) -> None:
             )
 
 
-def _decode(response: transport.Response, shape: type[_Shape], content: str) -> _Shape:
+def _decode[Shape](response: transport.Response, shape: type[Shape], content: str) -> Shape:
     if response.status == 200:
         with contextlib.suppress(msgspec.DecodeError, RecursionError):
             return msgspec.json.decode(response.body, type=shape)

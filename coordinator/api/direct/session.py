@@ -70,7 +70,7 @@ class Session(asyncio.Protocol):
         served: backend.Backend,
         budget: budgets.PortMemoryBudget,
         source: str,
-        on_closed: Callable[["Session"], None],
+        on_closed: Callable[[Session], None],
     ) -> None:
         self._backend, self._source, self._on_closed = served, source, on_closed
         self._budget = budget

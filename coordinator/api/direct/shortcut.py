@@ -35,7 +35,7 @@ class Shortcut:
         except _INVALID:
             return False
 
-        def finish(items: "single_keys.Items | None") -> None:  # quoted, so that no request builds the union
+        def finish(items: single_keys.Items | None) -> None:  # quoted, so that no request builds the union
             if items is None:
                 on_finished(None)
             else:

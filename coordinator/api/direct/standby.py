@@ -49,7 +49,7 @@ class _Rules(msgspec.Struct, frozen=True):
 class _Access(operations.ReadAccess):
     """The access to the keys that a standby can serve."""
 
-    space: "Standby"
+    space: Standby
     reported: upward_keys.Matcher
     identity: object
     """The result of `Standby.identify` when the request was authorized."""

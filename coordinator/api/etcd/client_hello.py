@@ -31,7 +31,7 @@ def alpn_protocols(record: bytes) -> tuple[bytes, ...]:
         return ()
 
 
-def _parse_alpn_protocols(hello: "_Reader") -> tuple[bytes, ...]:
+def _parse_alpn_protocols(hello: _Reader) -> tuple[bytes, ...]:
     if hello.read_int(1) != _CLIENT_HELLO:
         return ()
     hello.skip(3 + 2 + 32)  # its length, the version, the random

@@ -66,8 +66,8 @@ class Transaction(msgspec.Struct, frozen=True):
     """A valid transaction, with its keys converted to store keys."""
 
     compare: list[Condition]
-    success: list["Operation | Transaction"]
-    failure: list["Operation | Transaction"]
+    success: list[Operation | Transaction]
+    failure: list[Operation | Transaction]
 
 
 def parse(request: Any) -> Transaction:

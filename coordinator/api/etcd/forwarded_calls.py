@@ -81,7 +81,7 @@ class Receiver:
         if pem not in self._accepted[1]:
             try:
                 name = self._certificates.server_name(pem)
-            except (errors.IdentityError, errors.NotAllowedError):
+            except errors.IdentityError, errors.NotAllowedError:
                 name = ""
             if not any(one.server == name for one in topology.roles_of_type(state.expanded, core_params.MIC)):
                 raise refusals.etcd_error(grpc.StatusCode.PERMISSION_DENIED, refusals.NOT_COORDINATOR)

@@ -127,7 +127,7 @@ class UnsentResponseParts:
 
 
 async def execute_write(
-    served: "mic_service.Mic", remainders: UnsentResponseParts, write: messages.Write, site: str = ""
+    served: mic_service.Mic, remainders: UnsentResponseParts, write: messages.Write, site: str = ""
 ) -> messages.Written:
     """On the coordinator, authorize and perform a write that the relay of a site has forwarded."""
     if write.rest:
@@ -141,7 +141,7 @@ async def execute_write(
     return messages.Written(status=status.name, message=message)
 
 
-async def _perform(served: "mic_service.Mic", site: names.SiteName, write: messages.Write) -> bytes:
+async def _perform(served: mic_service.Mic, site: names.SiteName, write: messages.Write) -> bytes:
     row = next((row for row in listener.ROWS if row.method == write.method and row.method in METHODS), None)
     if row is None or row.verb is None or (act := row.unary) is None:
         raise refusals.unsupported_error(write.method[:64])

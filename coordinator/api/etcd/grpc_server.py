@@ -39,7 +39,7 @@ class Method(msgspec.Struct, frozen=True):
 
     parse: Callable[[bytes], Any]
     """Decodes a request message."""
-    handle: Callable[[Any, "Call"], Awaitable[Any]]
+    handle: Callable[[Any, Call], Awaitable[Any]]
     """The method's handler, which authorizes the caller, receives the request and returns the response. The handler
     of a streaming method reads the requests and writes the responses instead.
     """
@@ -48,7 +48,7 @@ class Method(msgspec.Struct, frozen=True):
     is_stream: bool = False
     only_reads: Callable[[Any], bool] = lambda _request: False
     """Returns whether a request changes nothing, so that the handler may run again."""
-    shortcut: Callable[[Any, "Call"], bool] | None = None
+    shortcut: Callable[[Any, Call], bool] | None = None
     """Starts a small request without a task, or returns False to decline. It authorizes the caller, and later calls
     `Call.end_shortcut` once. If it raises `TiercastError`, it has declined.
     """
@@ -110,7 +110,7 @@ class Call(http2_server.Exchange):
         try:
             if self._try_shortcut():
                 return
-        except (errors.TiercastError, protobuf.DecodeError):
+        except errors.TiercastError, protobuf.DecodeError:
             pass  # the task reports it
         except Exception as error:  # noqa: BLE001 the other calls of this connection must still start
             connection_errors.report(connection_errors.Listener.ETCD, error)

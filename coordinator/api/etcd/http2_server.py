@@ -49,7 +49,7 @@ class Server:
     """The HTTP/2 server of one port, which keeps track of its open connections and running calls."""
 
     def __init__(
-        self, begin: Callable[["Connection", http2.Stream], "Exchange"], guests: connections.ClientConnections
+        self, begin: Callable[[Connection, http2.Stream], Exchange], guests: connections.ClientConnections
     ) -> None:
         """Create the server. `begin` chooses the protocol of a new request, and returns the object that serves it."""
         self.begin = begin
@@ -258,7 +258,7 @@ class Connection(asyncio.Protocol):
         if (call := self._calls.get(stream.number)) is not None:
             call.cancel()
 
-    def forget(self, call: "Exchange") -> None:
+    def forget(self, call: Exchange) -> None:
         """Remove a call that has ended."""
         server = self.server
         del self._calls[call.stream.number], server.calls[call]

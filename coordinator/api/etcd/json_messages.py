@@ -31,7 +31,7 @@ def parse_request_body(body: bytes, make: Any) -> Any:
     """
     try:
         data = json.loads(body) if body.strip() else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise UnreadableError("the request body is not JSON, or has further text after its JSON object") from None
     return to_message(data, make)
 
@@ -73,7 +73,7 @@ class RequestParser:
         while self._rest:
             try:
                 result, position = json.JSONDecoder().raw_decode(self._rest)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 if end or len(self._rest) > STREAMED_BYTES:
                     raise UnreadableError("the request body is not a sequence of JSON objects") from None
                 return

@@ -51,7 +51,7 @@ class _ClientFrames(http2.Connection):
 class Connection(asyncio.Protocol):
     """One connection to the active coordinator. It implements `http2.StreamCallbacks`."""
 
-    def __init__(self, on_idle: Callable[["Connection"], None]) -> None:
+    def __init__(self, on_idle: Callable[[Connection], None]) -> None:
         """Create the connection. `on_idle` is called whenever its last call has been closed."""
         self.frames = _ClientFrames(self)
         self.calls: dict[int, Call] = {}
@@ -101,7 +101,7 @@ class Connection(asyncio.Protocol):
         stream.ended = True
         self.progressed(stream)
 
-    def forget(self, call: "Call") -> None:
+    def forget(self, call: Call) -> None:
         """Remove a call, and cancel it at the leader unless it has ended."""
         if not call.stream.ended:
             self.frames.reset(call.stream.number, http2.Code.CANCEL)

@@ -106,7 +106,7 @@ class _HttpVersionSwitch:
     it. The TLS contexts are rebuilt only when the certificate, the key or the trusted CAs change.
     """
 
-    def __init__(self, port: "Port", given: Callable[[], Tls], *, certificates: bool) -> None:
+    def __init__(self, port: Port, given: Callable[[], Tls], *, certificates: bool) -> None:
         self._server, self._divert = port.http2, port.divert
         self._given = given
         # Two versions of HTTP, each with the cluster's and the operator's certificate.
@@ -236,7 +236,7 @@ class Port:
 class Listener(Port):
     """The etcd port of the active coordinator. If `certificates` is false, a client needs only a token."""
 
-    def __init__(self, served: "mic_service.Mic | None", *, certificates: bool = True) -> None:
+    def __init__(self, served: mic_service.Mic | None, *, certificates: bool = True) -> None:
         """Create the port. If `served` is None, the port has no methods until `install` or `lead` is called."""
         super().__init__({}, json_gateway.reject_non_grpc_request, certificates=certificates)
         self._service: service.Service | None = None
@@ -244,7 +244,7 @@ class Listener(Port):
         if served is not None:
             self.lead(served)
 
-    def lead(self, served: "mic_service.Mic") -> service.Service:
+    def lead(self, served: mic_service.Mic) -> service.Service:
         """Serve all further calls with the active coordinator `served`, and return the service that does so."""
         methods = self._service = service.Service(served, certificates=self._certificates)
         grpc_methods = shortcut.add_shortcuts(methods, methods.grpc_methods(ROWS))

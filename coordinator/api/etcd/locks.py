@@ -116,9 +116,7 @@ async def observe(
                     sent = item
 
 
-async def _follow_leader(
-    access: operations.Access, prefix: bytes
-) -> AsyncGenerator[tuple[port.KeyValue | None, int], None]:
+async def _follow_leader(access: operations.Access, prefix: bytes) -> AsyncGenerator[tuple[port.KeyValue | None, int]]:
     """Yield the oldest key with a prefix, if there is one, for the current revision and for each later change."""
     while True:
         queue, revision = await _read_queue(access, prefix)

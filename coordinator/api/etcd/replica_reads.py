@@ -53,7 +53,7 @@ class ReplicaReader:
         self.history = copy.history
         self._readable = grants.EVERYTHING
 
-    def limited_to(self, prefixes: grants.Prefixes) -> "ReplicaReader":
+    def limited_to(self, prefixes: grants.Prefixes) -> ReplicaReader:
         """Return the reads of a client that may read only the keys under these prefixes."""
         limited = copying.copy(self)
         limited._readable = prefixes  # noqa: SLF001 an object of this class

@@ -10,7 +10,7 @@ import functools
 import hashlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import anyio
 import grpc
@@ -59,7 +59,6 @@ class Call(msgspec.Struct, frozen=True):
     """Whether the client uses the plain-text port."""
 
 
-_Answer = TypeVar("_Answer")
 Unary = Callable[[Call], Awaitable[Any]]
 Write = Callable[[Any], Awaitable[None]]
 Room = Callable[[int], Awaitable[None]]
@@ -150,7 +149,7 @@ class Dispatcher(abc.ABC):
 class Service(Dispatcher):
     """Wraps each method of the etcd API in a gRPC handler that authenticates and authorizes the caller."""
 
-    def __init__(self, served: "mic_service.Mic", *, certificates: bool = True) -> None:
+    def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         """Create the service. If `certificates` is false, a token alone authenticates the caller."""
         self._mic = served
         self._verified: dict[Hashable, float] = {}
@@ -264,17 +263,17 @@ class Service(Dispatcher):
                 if len(self._verified) >= limits.KV_ETCD_STREAMS:
                     self._verified.clear()
                 self._verified[credentials] = now
-            except (errors.UnauthenticatedError, errors.NotAllowedError, errors.IdentityError):
+            except errors.UnauthenticatedError, errors.NotAllowedError, errors.IdentityError:
                 raise
             except errors.TiercastError:
                 continue  # temporary, such as a missing quorum
 
-    async def _run_authorized(
+    async def _run_authorized[Answer](
         self,
         row: MethodSpec,
         context: Any,
-        act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[_Answer]],
-    ) -> _Answer:
+        act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[Answer]],
+    ) -> Answer:
         """Authenticate and authorize the caller of a method, and then return the result of `act`. Raises
         `UnauthenticatedError`, `IdentityError` or `NotAllowedError` if the caller is rejected.
         """
@@ -310,11 +309,11 @@ def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return error
 
 
-async def _act_without_tls(
-    act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[_Answer]],
+async def _act_without_tls[Answer](
+    act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[Answer]],
     ctx: request_context.RequestContext,
     caller: request_context.Caller,
-) -> _Answer:
+) -> Answer:
     client_certificates.check_plain_token(caller.person)
     return await act(ctx, caller)
 

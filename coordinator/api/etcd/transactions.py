@@ -32,7 +32,7 @@ class SelectedBranch(msgspec.Struct, frozen=True):
     """
 
     succeeded: bool
-    parts: Sequence["forms.Operation | SelectedBranch"]
+    parts: Sequence[forms.Operation | SelectedBranch]
 
     def operations(self) -> tuple[commands.Operation, ...]:
         found: list[commands.Operation] = []

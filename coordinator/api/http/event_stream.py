@@ -254,7 +254,7 @@ class _StreamClient:
                     await self._feed.wait_for_events(self._ask)
                     await self._send_new()
                     await self._check()
-        except (errors.TiercastError, ConnectionError):
+        except errors.TiercastError, ConnectionError:
             return
 
     async def _send_new(self) -> None:

@@ -5,8 +5,6 @@ coordinator checks. If no coordinator is reachable, `/metrics` still responds, a
 0.
 """
 
-from typing import TypeVar
-
 import msgspec
 from aiohttp import hdrs, web
 
@@ -21,8 +19,6 @@ from tiercast_core.support import metric_catalogue
 _ROUTE = routes.BY_VERB[base.Verb.METRICS]
 _LIST = routes.BY_VERB[base.Verb.SERVERS]
 _REFUSED = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.code})
-
-_View = TypeVar("_View", bound=msgspec.Struct)
 
 
 class MetricsEndpoint:
@@ -84,7 +80,7 @@ class MetricsEndpoint:
         return self._read(answer, views.MetricsView).families
 
     @staticmethod
-    def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
+    def _read[View: msgspec.Struct](answer: forwarding.Answer, kind: type[View]) -> View:
         """Decode the coordinator's response as the type `kind`. Raises `CoordinatorError` if the response
         is an error.
         """

@@ -15,7 +15,6 @@ import collections
 import hashlib
 import hmac
 import re
-from typing import TypeVar
 
 import msgspec
 from aiohttp import hdrs, web
@@ -49,7 +48,6 @@ _SAFE = {"GET", "HEAD"}
 _FORGOTTEN = errors.OUTAGE | {errors.UnauthenticatedError.code}
 """The errors that do not prevent a logout: the browser discards its token despite them."""
 _HERE = {"same-origin", "none"}
-_Answer = TypeVar("_Answer", bound=msgspec.Struct)
 
 
 def token(request: web.Request) -> str:
@@ -98,7 +96,7 @@ def _cookie_content(request: web.Request) -> str:
     try:
         encrypted = base64.urlsafe_b64decode(value + "==")
         return cipher.decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None).decode()
-    except (ValueError, exceptions.InvalidTag):
+    except ValueError, exceptions.InvalidTag:
         return ""
 
 
@@ -184,14 +182,14 @@ class Sessions:
             )
         return link_token
 
-    async def _forward(
+    async def _forward[Answer: msgspec.Struct](
         self,
         verb: base.Verb,
         request: web.Request,
         caller: tuple[str, str],
         arguments: msgspec.Struct,
-        answer: type[_Answer],
-    ) -> _Answer:
+        answer: type[Answer],
+    ) -> Answer:
         metadata = forwarding.RequestMetadata(caller[0], request.remote or "", caller[1])
         result = await self._upward.ask(routes.BY_VERB[verb], metadata, arguments)
         if result.code:

@@ -8,7 +8,6 @@ how to correct the input.
 import re
 import urllib.parse
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -85,10 +84,7 @@ def document(parts: RequestParts) -> base.File | None:
     return base.File(file_name or "document.json", text)
 
 
-_Request = TypeVar("_Request")
-
-
-def decode_body(parts: RequestParts, kind: type[_Request], *, may_be_empty: bool = False) -> _Request:
+def decode_body[Request](parts: RequestParts, kind: type[Request], *, may_be_empty: bool = False) -> Request:
     if not parts.body and may_be_empty:
         return kind()
     if parts.media_type != JSON:

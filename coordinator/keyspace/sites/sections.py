@@ -190,7 +190,7 @@ class Sections:
             for name, is_prefix in selected
         )
 
-    def changes_from(self, old: "Sections") -> dict[str, str]:
+    def changes_from(self, old: Sections) -> dict[str, str]:
         """Return the action of `site_values.SectionChange` for each section that differs."""
         if old.text == self.text:
             return {}
@@ -198,7 +198,7 @@ class Sections:
             self._changes = old, self._compare(old)
         return self._changes[1]
 
-    def _compare(self, old: "Sections") -> dict[str, str]:
+    def _compare(self, old: Sections) -> dict[str, str]:
         before, after = old.by_selector, self.by_selector
         kept = ([one for one in own.labels if one in before and one in after] for own in (old, self))
         found = {one: "move" for other, one in zip(*kept, strict=True) if one != other}
@@ -248,7 +248,7 @@ class _Merge:
         self.sources: dict[bytes, str] = {}
         self._below: dict[bytes, set[bytes]] = collections.defaultdict(set)
 
-    def copy(self) -> "_Merge":
+    def copy(self) -> _Merge:
         other = _Merge(self._base)
         other.values, other.removed, other.sources = dict(self.values), set(self.removed), dict(self.sources)
         other._below.update((name, set(below)) for name, below in self._below.items())

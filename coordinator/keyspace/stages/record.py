@@ -82,10 +82,10 @@ class Record(msgspec.Struct, frozen=True):
     undone_at: int = 0
     """The revision at which it went back. That transaction stores it as 0."""
 
-    def with_change(self, **fields: object) -> "Record":
+    def with_change(self, **fields: object) -> Record:
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 
-    def ended(self, wall: float, **fields: object) -> "Record":
+    def ended(self, wall: float, **fields: object) -> Record:
         change = self.with_change(ended=wall, **fields).change
         has_gone_back = change.state in {staged_changes.WENT_BACK, staged_changes.ABORTED}
         return Record(

@@ -56,7 +56,7 @@ async def end(ctx: context.RequestContext, *, publish: bool) -> None:
         signed = signed_revision.sign_target(ctx.signer, target, ctx.state.content.record)
         values = (b"0.1" if target.compatible else b"off", target.recent_mode.encode() or b"off", b"off")
         change = context.Change(
-            (commands.put(keys.TARGET, signed.raw), *map(commands.put, _KEYS, values)),
+            (commands.put(keys.TARGET, signed.raw), *map(commands.put, _KEYS, values, strict=False)),
             msgspec.structs.replace(ctx.state, content=ctx.state.content.with_object(signed)),
             compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
             publish=publish,

@@ -21,7 +21,6 @@ from tiercast.api import exec_messages
 from tiercast.common import durations, limits
 from tiercast_core.document import exec_policy
 from tiercast_core.propagation import operations
-from tiercast_core.propagation.operations import Request, Response
 from tiercast_core.propagation.protocol import exec_orders
 from tiercast_core.support import pacing
 
@@ -60,7 +59,7 @@ async def run_session(ctx: context.RequestContext, session: sessions.Session, op
         await _read(ctx, session, 0, close=True)
 
 
-async def send(
+async def send[Request, Response](
     ctx: context.RequestContext,
     session: sessions.Session,
     operation: operations.Operation[Request, Response],

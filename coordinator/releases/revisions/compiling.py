@@ -59,7 +59,7 @@ def validate_files(
         return result
     try:
         document = model.normalise(result.document, memo.validated.last.document if memo else None)
-    except (RecursionError, ValueError):  # rule S19 has reported the cause
+    except RecursionError, ValueError:  # rule S19 has reported the cause
         document = None
     return msgspec.structs.replace(result, document=document)
 
@@ -85,7 +85,7 @@ async def validate_with_limits(
         result, body = await anyio.to_process.run_sync(
             _validate_in_child, files, catalogues, basis, cpu_s, memory_bytes, cancellable=True
         )
-    except (anyio.BrokenWorkerProcess, MemoryError):
+    except anyio.BrokenWorkerProcess, MemoryError:
         message = (
             "the process that compiles the document was stopped, probably because it needs too much CPU time or memory "
             f"(limits {cpu_s} s and {memory_bytes // 2**20:,} MiB)"

@@ -111,9 +111,9 @@ class _LastRead:
     """The last valid upload. An apply usually follows its plan, and need not read the same files again."""
 
     files: compiling.Files = ()
-    basis: "running.RunningSystem | None" = None
+    basis: running.RunningSystem | None = None
     """The running system, if the result depends on it."""
-    reading: "reading.Reading | None" = None
+    reading: reading.Reading | None = None
 
 
 async def parse_and_validate(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:

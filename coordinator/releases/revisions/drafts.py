@@ -197,7 +197,7 @@ async def _rollback_revision(ctx: context.RequestContext) -> int:
         return rollout_history.default_rollback_revision(ctx)
     try:
         return await section_history.revision_to_restore(ctx.root, ctx.track)
-    except (errors.NotFoundError, errors.RefusedError):
+    except errors.NotFoundError, errors.RefusedError:
         return 0
 
 

@@ -13,7 +13,7 @@ The plan ignores an older revision in only three cases:
 import datetime as dt
 import functools
 from collections.abc import Awaitable, Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import anyio.to_thread
 import msgspec
@@ -40,9 +40,6 @@ from tiercast_core.document import (
 from tiercast_core.document.changes import transition
 from tiercast_core.propagation.protocol import restarts
 
-_Result = TypeVar("_Result")
-_Arguments = ParamSpec("_Arguments")
-
 LARGE_BYTES = context.LARGE_BYTES
 PAUSE_S = 0.001  # a request needs several turns of the event loop
 
@@ -57,15 +54,15 @@ class _LastResults(dict[str, tuple[object, Any]]):
     """The inputs and the result of the last computation of each kind. An apply usually follows its plan."""
 
 
-async def compute_cached(
-    ctx: context.RequestContext, kind: str, inputs: object, compute: Callable[[], Awaitable[_Result]]
-) -> _Result:
+async def compute_cached[Result](
+    ctx: context.RequestContext, kind: str, inputs: object, compute: Callable[[], Awaitable[Result]]
+) -> Result:
     """Return the result of `compute`, or its earlier result if the last computation of this kind had equal inputs.
     Name a document by its digest in `inputs`, because equal documents can differ in 1 and `true`.
     """
     results, inputs = ctx.component(_LastResults), (ctx.state.content.digest, inputs)
     earlier = results.pop(kind, None)
-    result: _Result = earlier[1] if earlier is not None and earlier[0] == inputs else await compute()
+    result: Result = earlier[1] if earlier is not None and earlier[0] == inputs else await compute()
     results[kind] = (inputs, result)
     return result
 
@@ -328,12 +325,12 @@ async def yield_if_large(document: document_source.Prepared | state.State) -> No
         await anyio.sleep(PAUSE_S)
 
 
-async def run_in_thread_if_large(
+async def run_in_thread_if_large[**Arguments, Result](
     prepared_document: document_source.Prepared | state.State,
-    compute: Callable[_Arguments, _Result],
-    *args: _Arguments.args,
-    **kwargs: _Arguments.kwargs,
-) -> _Result:
+    compute: Callable[Arguments, Result],
+    *args: Arguments.args,
+    **kwargs: Arguments.kwargs,
+) -> Result:
     """Call `compute` with the given arguments. If the document is large, the call runs in a thread so that it does not
     block the event loop.
     """

@@ -49,7 +49,7 @@ async def refresh(ctx: context.RequestContext) -> None:
     try:
         with anyio.fail_after(1.0):  # the status must not depend on the store
             texts = await kept_source.current(ctx)
-    except (TimeoutError, errors.TiercastError):
+    except TimeoutError, errors.TiercastError:
         return
     known.lines, known.version = await anyio.to_thread.run_sync(_missing_lines, state.document, texts), state.version
 

@@ -79,5 +79,5 @@ def load(layout: settings.ServerDirectoryLayout) -> MemberList | None:
     """Return the stored list, or None if there is none or it is damaged."""
     try:
         return msgspec.json.decode((layout.root / FILE).read_bytes(), type=MemberList)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None

@@ -50,5 +50,5 @@ async def _is_web_role_ready(endpoint: admin_access.AdminEndpoint) -> bool:
         ) as stream:
             await stream.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             return (await stream.receive()).startswith(b"HTTP/1.1 200")
-    except (OSError, anyio.BrokenResourceError, anyio.EndOfStream):
+    except OSError, anyio.BrokenResourceError, anyio.EndOfStream:
         return False

@@ -120,7 +120,7 @@ class _MemberPort:
     """The port of a standby or of the leader, with its certificate."""
 
     def __init__(
-        self, server: "member_port.Port", params: core_params.MicParams, context: role.Context, member: Member
+        self, server: member_port.Port, params: core_params.MicParams, context: role.Context, member: Member
     ) -> None:
         self.problem: role.Report | None = None
         self._server, self._params, self._context, self._member = server, params, context, member
@@ -143,7 +143,7 @@ class _MemberPort:
         self._served = served
         self._server.lead(served)
 
-    def _current_tls(self) -> "listener.Tls":
+    def _current_tls(self) -> listener.Tls:
         """Return the TLS settings of the etcd port: the trusted CAs, and the port's certificate and key. The
         certificate is issued by the newest CA, and is valid for the addresses of all coordinators.
         """
@@ -263,7 +263,7 @@ async def listen(
     return port
 
 
-async def _follow_leader(server: "member_port.Port", proxy: etcd_relay.LeaderProxy) -> None:
+async def _follow_leader(server: member_port.Port, proxy: etcd_relay.LeaderProxy) -> None:
     """Follow the active coordinator until a standby's port closes or becomes the leader's."""
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(proxy.drop_stale_connections)

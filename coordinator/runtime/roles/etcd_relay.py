@@ -211,7 +211,7 @@ class LeaderProxy:
             finally:
                 self._room.release_on_behalf_of(client)
 
-    async def _forward_with_retries(self, client: "_Client") -> None:
+    async def _forward_with_retries(self, client: _Client) -> None:
         """Forward a client's connection to the leader. During a takeover, keep retrying until a leader responds or
         `TAKEOVER_S` has passed.
 
@@ -229,7 +229,7 @@ class LeaderProxy:
                 return
             await anyio.sleep(AGAIN_S)
 
-    async def _forward(self, client: "_Client") -> None:
+    async def _forward(self, client: _Client) -> None:
         """Forward a client's connection to the current leader until the connection closes or the leader changes.
         Return immediately if there is no leader.
         """

@@ -91,7 +91,7 @@ Examples are a lost quorum, and a leader lease that another coordinator holds.
 
 _Respond = Callable[[str, str, bytes], Awaitable[tuple[str, bytes]]]
 _LOG = logs.Log("mic")
-_Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its name
+_Driver = driver.Driver  # a field hides the module of its name
 _Handlers = dict[streams.Service, serve.UnauthenticatedHandler]
 
 

@@ -36,7 +36,7 @@ class MicAddresses:
         """
         try:
             expanded = site_reader.read(body, site_reader.NO_SERVER) if body else None
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             return
         if expanded is not None:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
@@ -54,6 +54,6 @@ class MicAddresses:
         try:
             digest = objects.decode_target(signing.decode_envelope(item.value).payload).active.digest
             self.update_from_document(await state.body(store, digest) or b"")
-        except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError):
+        except errors.DamagedError, errors.SignatureError, msgspec.DecodeError:
             pass  # the coordinator that becomes the leader reports the damage
         self._read = item.mod_revision

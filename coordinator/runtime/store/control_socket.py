@@ -197,7 +197,7 @@ def send_request(path: str, request: ControlRequest, timeout_s: float = ANSWER_S
             unix_socket.connect(link, path, pathlib.Path(path).parent.parent / "store")
             link.sendall(sparse.encode(request) + b"\n")
             line = b"".join(iter(lambda: link.recv(LINE_BYTES), b""))
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         except OSError as error:
             raise errors.UnreachableError(

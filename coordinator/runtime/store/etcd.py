@@ -6,7 +6,6 @@ Invariant: existing data is never overwritten. When the store is replaced, its o
 import contextlib
 import pathlib
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import anyio
 
@@ -20,8 +19,6 @@ from tiercast import errors
 from tiercast.common import clock, limits, settings
 from tiercast_core import names
 from tiercast_core.host import disk
-
-R = TypeVar("R")
 
 
 class EtcdCommands(inspect.StoreCommands, frozen=True):
@@ -79,7 +76,7 @@ class EtcdCommands(inspect.StoreCommands, frozen=True):
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
         yield from self._outdated_version_warning(inspected.version)
 
-    def _run(self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
+    def _run[R](self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
         return run_with_store(self.used, self.cluster, act)
 
 
@@ -93,7 +90,9 @@ def store_commands_for(layout: settings.ServerDirectoryLayout) -> inspect.StoreC
     return raft_store if etcd_access is None else EtcdCommands(raft_store.layout, raft_store.identity, etcd_access)
 
 
-def run_with_store(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
+def run_with_store[R](
+    used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]
+) -> R:
     """Connect to the store in etcd, call the async function `act` with the store, and return the function's result.
     A missing store is not created.
     """

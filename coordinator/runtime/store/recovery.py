@@ -109,7 +109,7 @@ class SearchResult(msgspec.Struct, frozen=True, dict=True):
     origin: str = "the backup"
     """From where `state` was read."""
 
-    def with_revision(self, revision: int) -> "SearchResult":
+    def with_revision(self, revision: int) -> SearchResult:
         """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
         best = _newest_usable_source([source for source in self.sources if source.version.revision == revision])
         if best is None:
@@ -569,7 +569,7 @@ def sources_from_store(state: mvcc.State, cluster: names.ClusterId) -> tuple[Con
         content = content.with_object(mirror.verify(record.value, keyring))
         prefix = keys.document_body_prefix(content.digest)
         body = chunks.join(item for key, item in items.items() if key.startswith(prefix))
-    except (errors.SignatureError, errors.DamagedError):
+    except errors.SignatureError, errors.DamagedError:
         return ()
     if body is None or model.digest(body) != content.digest:
         return ()

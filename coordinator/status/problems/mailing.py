@@ -13,7 +13,6 @@ import socket
 import ssl
 import urllib.parse
 from collections.abc import Callable
-from typing import TypeVar
 
 import anyio
 import anyio.to_thread
@@ -27,8 +26,6 @@ CONNECT_S = 20.0  # for each address of the host
 COMMAND_S, DATA_START_S, DATA_BLOCK_S, ACCEPTANCE_S = 300.0, 120.0, 180.0, 600.0
 QUIT_S = 5.0  # the result is already known
 _CLOSING, _TOO_LARGE = 421, 552
-
-_T = TypeVar("_T")
 
 
 async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Result:
@@ -55,7 +52,7 @@ async def send(url: str, body: bytes, receiver: receivers.Receiver) -> outbox.Re
         raise connections.translate_error(error) from None
 
 
-async def _run_step(name: str, timeout_s: float, step: Callable[[], _T]) -> _T:
+async def _run_step[T](name: str, timeout_s: float, step: Callable[[], T]) -> T:
     """Run one blocking step of the dialogue. A step may take minutes, so it does not count against the
     shared threads.
     """

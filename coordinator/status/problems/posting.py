@@ -42,6 +42,6 @@ def _retry_after_s(headers: Mapping[str, str], wall: float) -> float:
         if value.replace(".", "", 1).isdigit():
             return float(value)
         date = email.utils.parsedate_to_datetime(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return max(0.0, date.replace(tzinfo=date.tzinfo or dt.UTC).timestamp() - wall)

@@ -6,7 +6,6 @@ store has one too.
 
 import itertools
 from collections.abc import Mapping
-from typing import Generic, TypeVar
 
 import anyio
 import msgspec
@@ -20,32 +19,31 @@ AT_ONCE = 500  # records in one transaction
 LOCK_S = 2.0  # a large apply holds the write lock for longer
 
 _LOG = logs.Log("mic")
-_Record = TypeVar("_Record")
 
 
-class PrefixRecordStore(Generic[_Record]):
+class PrefixRecordStore[Record]:
     """What the store holds below a prefix, by the rest of the key."""
 
-    def __init__(self, prefix: bytes, kind: type[_Record]) -> None:
+    def __init__(self, prefix: bytes, kind: type[Record]) -> None:
         self._prefix, self._kind = prefix, kind
-        self._stored: dict[str, _Record] = {}
+        self._stored: dict[str, Record] = {}
         self._is_failing = False
 
-    async def load(self, ctx: context.RequestContext) -> Mapping[str, _Record]:
+    async def load(self, ctx: context.RequestContext) -> Mapping[str, Record]:
         self._stored = {
             item.key.removeprefix(self._prefix).decode(): msgspec.msgpack.decode(item.value, type=self._kind)
             for item in (await ctx.store.scan(self._prefix)).items
         }
         return self._stored
 
-    async def save(self, ctx: context.RequestContext, wanted: Mapping[str, _Record]) -> None:
+    async def save(self, ctx: context.RequestContext, wanted: Mapping[str, Record]) -> None:
         """Write the records that have changed, and delete those that `wanted` lacks."""
         keys = iter(sorted(key for key in {*wanted, *self._stored} if wanted.get(key) != self._stored.get(key)))
         while ctx.is_writable and (batch := tuple(itertools.islice(keys, AT_ONCE))):
             if not await self._commit(ctx, {key: wanted.get(key) for key in batch}):
                 return
 
-    async def _commit(self, ctx: context.RequestContext, changes: Mapping[str, _Record | None]) -> bool:
+    async def _commit(self, ctx: context.RequestContext, changes: Mapping[str, Record | None]) -> bool:
         writes = tuple(
             commands.delete(self._prefix + key.encode())
             if record is None

@@ -87,7 +87,7 @@ class Replica:
         elif not is_last and (keys := self._keys_at(revision)) is not None:
             self._paged_reads.keep(revision, keys, self.state, is_first=is_first)
 
-    def open_watch(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "LiveWatch":
+    def open_watch(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> LiveWatch:
         """Open a watch. The caller must close it."""
         watcher = self.hub.open(prefix, from_revision, exact=exact)
         live = LiveWatch(self, watcher)

@@ -567,7 +567,7 @@ class ModeController:
     def _read_interrupted_fence(self) -> int | None:
         try:
             return int(safe_files.read(self._directory / active_state.RUNNING, self._directory, 32))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _with_fence_environment(self, command: effects.Command) -> effects.Command:

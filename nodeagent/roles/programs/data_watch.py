@@ -50,7 +50,7 @@ class DataRegressionDetector:
         self._path = node / active_state.FOLDER / f"{identity or role}.newest"
         try:
             self._note = msgspec.json.decode(self._adopt_note(node, role), type=NewestFile)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             self._note = NewestFile()
         self._settling = (-math.inf, 0)
         self.due_s = 0.0

@@ -132,7 +132,7 @@ def _check_closed_path(directory: pathlib.Path, command: pathlib.Path, user: Use
             return None
     except safe_files.LinkAccessDeniedError:
         pass  # the modes are not the whole answer, because of `group` and access control lists
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not user.server_directory or path.is_relative_to(user.server_directory):
         return True
@@ -148,7 +148,7 @@ def _is_behind_untrusted_link(path: pathlib.Path) -> bool:
         safe_files.stat_target(path, None)
     except safe_files.LinkAccessDeniedError:
         return True
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return False
 

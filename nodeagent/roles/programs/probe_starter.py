@@ -113,7 +113,7 @@ class _Starter:
             self._is_ready = self._is_ready or bool(self._control.recv(_RESPONSE_BYTES))
             is_usable = self._is_ready and _inherited_settings(command) == self._setting
             return await self._exchange(command, within_s) if is_usable else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         finally:
             self.is_busy = False

@@ -105,5 +105,5 @@ async def _read_line(response: anyio.streams.buffered.BufferedByteReceiveStream)
     """
     try:
         return (await response.receive_until(b"\n", LINE_BYTES)).rstrip(b"\r")
-    except (anyio.IncompleteRead, anyio.DelimiterNotFound):
+    except anyio.IncompleteRead, anyio.DelimiterNotFound:
         return await response.receive(LINE_BYTES) if response.buffer else b""

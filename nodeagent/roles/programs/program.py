@@ -68,7 +68,7 @@ class Program:
         """
         return accounts.find(self.params.user or default_user.read(self.context.server_directory), self.params.group)
 
-    def has_same_user_as(self, other: "Program") -> bool:
+    def has_same_user_as(self, other: Program) -> bool:
         """Return whether two programs run as the same user, whether or not they name it."""
         users = {os.geteuid() if one.account.user == -1 else one.account.user for one in (self, other)}
         return len(users) == 1 and self.directory == other.directory

@@ -5,7 +5,7 @@ import contextlib
 import functools
 import pwd
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import anyio
 import anyio.to_thread
@@ -24,7 +24,6 @@ from tiercast_core.propagation.keys import hash_tree, messages, snapshot
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
 INLINE_KEYS = 1000  # a larger response is built in a thread
-_T = TypeVar("_T")
 _AFTER_EVERY_KEY = b"\xff" * limits.STORE_KEY_BYTES
 
 
@@ -243,7 +242,7 @@ def _withheld_folder(current: snapshot.Snapshot | None, selection: Selection) ->
     return next((one for one in (current.head.withheld if current else ()) if selection.overlaps([one])), b"")
 
 
-async def _build_without_blocking(keys: int, build: Callable[[], _T]) -> _T:
+async def _build_without_blocking[T](keys: int, build: Callable[[], T]) -> T:
     """Call `build` to create a response that contains `keys` keys. A large response is built in a thread, so that
     it does not block the event loop.
     """

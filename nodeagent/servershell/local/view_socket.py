@@ -56,7 +56,7 @@ ViewSource = Callable[[], tuple[local_view.LocalView, bytes]]
 if the server has none).
 """
 
-ServiceSource = Callable[[str], AsyncGenerator[service_messages.ServiceList, None]]
+ServiceSource = Callable[[str], AsyncGenerator[service_messages.ServiceList]]
 """A function that yields the site's current services of a template, and then the whole list after each change."""
 
 

@@ -186,5 +186,5 @@ def _files_written_by_tiercast(directory: pathlib.Path, role: str) -> Collection
     try:
         good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_LastGood)
         return msgspec.json.decode(good.params.get("files", b"{}"), type=dict[str, msgspec.Raw])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return ()

@@ -6,7 +6,7 @@ import os
 import pathlib
 import zlib
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import anyio
 import msgspec
@@ -24,7 +24,6 @@ REPORTS = "reports"
 FREE_BYTES = 4 * log.FILE_BYTES  # below this, delivered entries give way; a failed write would begin a new run
 
 _LOG = logs.Log("outbox")
-_T = TypeVar("_T")
 
 
 class AppendResult(NamedTuple):
@@ -90,7 +89,7 @@ class Spool:
             if not self._waiters:
                 self.awaited = anyio.Event()
 
-    async def run_file_operation(self, work: Callable[[], _T]) -> _T:
+    async def run_file_operation[T](self, work: Callable[[], T]) -> T:
         """Call a function that uses the files. Raises `NoSpaceError` or `DamagedError` if the disk fails."""
         self.interrupt()
         async with self._lock:
@@ -131,10 +130,10 @@ class Spool:
             return write.outcome
         raise write.outcome or _full_error(template)
 
-    async def _in_thread(self, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         """Call a function in the thread. The caller holds the lock, and is shielded from cancellation."""
 
-        def run() -> _T:
+        def run() -> T:
             if not self._is_loaded:
                 self._load()
             return work()
@@ -171,7 +170,7 @@ class Spool:
             _LOG.error("the reported keys are damaged and must be written again")
         self._is_loaded = True
 
-    def _retry_freeing_space(self, write: Callable[[], _T]) -> _T:
+    def _retry_freeing_space[T](self, write: Callable[[], T]) -> T:
         """Call a function that writes. While the disk is full, delete copies of delivered entries and try again."""
         while self.logs and _free_bytes(self._root) < FREE_BYTES and self._delete_oldest_delivered():
             pass

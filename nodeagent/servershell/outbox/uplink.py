@@ -43,7 +43,7 @@ class Route(msgspec.Struct, frozen=True):
     parents: Callable[[], parent_search.StreamSources]
     me: subscriber.Me
 
-    def keeps_receipt_valid(self, earlier: "Route | None") -> bool:
+    def keeps_receipt_valid(self, earlier: Route | None) -> bool:
         """Return whether what the coordinator has reported on an earlier route still holds."""
         return (
             earlier is not None

@@ -45,11 +45,11 @@ def open_within(directory: pathlib.Path, path: str) -> int:
                 return os.dup(file.fileno())
     except safe_files.UnsafePathError as error:
         raise errors.RefusedError(redaction.reason(error).encode(errors="replace").decode()) from None
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise errors.NotFoundError("there is no such file in the role's state directory") from None
     except OSError as error:
         raise errors.RefusedError(os.strerror(error.errno or 0)) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise errors.RefusedError("the path cannot be resolved") from None
 
 

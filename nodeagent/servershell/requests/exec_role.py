@@ -45,7 +45,7 @@ def command_template(
             socket=layout.socket(view_socket.SOCKET),
         )
         command = kind.program(kind.read(followed.running_params), context)
-    except (role.RoleRefusedError, OSError):
+    except role.RoleRefusedError, OSError:
         raise
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the server agent
         raise errors.RefusedError(f"the role type {placed.type!r} {role_errors.describe_unexpected(error)}") from None

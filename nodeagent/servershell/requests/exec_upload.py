@@ -49,7 +49,7 @@ def _resolve_destination(directory: pathlib.Path, order: exec_orders.Put) -> tup
         root = pathlib.Path(os.path.realpath(directory))
         is_directory = order.path.endswith("/") or (root / order.path).is_dir()
         target = pathlib.Path(os.path.realpath(root / order.path / (order.name if is_directory else "")))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise errors.RefusedError("the path cannot be resolved") from None
     if target == root or not target.is_relative_to(root):
         raise errors.RefusedError(f"{order.path[:200]!r} leads out of the role's state directory")
@@ -173,7 +173,7 @@ class Upload(exec_stream.Stream):
     def _finish(self, file: BinaryIO) -> exec_messages.Outcome:
         file.flush()
         file.seek(0)
-        digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]  # a buffered file
+        digest = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]  # a buffered file
         if (digest, self._accepted) != (self._order.digest, self._order.size_bytes):
             self.partial.unlink()
             return exec_messages.Outcome(exec_messages.CHANGED)

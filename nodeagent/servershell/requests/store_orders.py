@@ -101,7 +101,7 @@ class StoreOrders:
         try:
             data = (self._layout.root / PROCESS).read_bytes()
             process = msgspec.json.decode(data, type=effects.ProcessId)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
         return process if self._launcher.alive(process) else None
 

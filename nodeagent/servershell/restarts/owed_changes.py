@@ -96,7 +96,7 @@ class RevisionSwitch(msgspec.Struct, frozen=True):
         )
         return fix if fix > self.runs.revision else 0  # after a recovery, a server may be past the fix
 
-    def for_next_start(self, own: objects.Admission, version: names.Version) -> "RevisionSwitch":
+    def for_next_start(self, own: objects.Admission, version: names.Version) -> RevisionSwitch:
         """Return the switch whose conditions apply if the server starts `version` first. Only an urgent fix has
         conditions of its own.
         """

@@ -14,7 +14,7 @@ roles (`settings_turns`).
 import contextlib
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Literal, Protocol, TypeAlias, TypeVar
+from typing import Literal, Protocol
 
 import anyio
 import msgspec
@@ -33,7 +33,6 @@ from tiercast_core.trust import peers as peers_
 
 RESPONSE_S = 3.0  # a server on the same network that takes longer counts as offline
 PIECE_BYTES = streams.REPLICAS.message_bytes // 2
-_Key = TypeVar("_Key")
 PROBLEMS = (OSError, EOFError, errors.TiercastError, msgspec.DecodeError)
 
 
@@ -82,9 +81,9 @@ class PackageRequest(msgspec.Struct, frozen=True, array_like=True):
     application: str = ""
 
 
-WatchRequest: TypeAlias = dict[Literal["services", "turns"], bytes]
+type WatchRequest = dict[Literal["services", "turns"], bytes]
 """A request to follow this server's services, or for its roles' turns. The value is the sender's membership record."""
-Continuation: TypeAlias = Callable[[streams.Stream, bytes], Awaitable[None]]
+type Continuation = Callable[[streams.Stream, bytes], Awaitable[None]]
 _REPORT = msgspec.msgpack.Decoder(Report)
 
 
@@ -169,13 +168,13 @@ def _of_ack(ack: messages.AckState | None) -> State:
     )
 
 
-async def fetch_peer_states(
-    env: driver.DriverEnv, addresses: Mapping[_Key, str], application: str = ""
-) -> dict[_Key, State]:
+async def fetch_peer_states[Key](
+    env: driver.DriverEnv, addresses: Mapping[Key, str], application: str = ""
+) -> dict[Key, State]:
     """Return the state of an application, or of the whole server, on each server that responds."""
-    result: dict[_Key, State] = {}
+    result: dict[Key, State] = {}
 
-    async def ask_one(key: _Key) -> None:
+    async def ask_one(key: Key) -> None:
         with contextlib.suppress(*PROBLEMS), contextlib.closing(await dial(env, addresses[key])) as stream:
             report = _REPORT.decode(await stream.receive())
             if not dns_names.is_name(addresses[key]) or addresses[key].lower() in report.own_names:

@@ -109,7 +109,7 @@ class RevisionTracker:
         to run ahead of its activation.
         """
 
-    def tracker_for_application(self, application: str) -> "RevisionTracker":
+    def tracker_for_application(self, application: str) -> RevisionTracker:
         """Return a tracker for another application, which shares what concerns the whole server."""
         other = RevisionTracker(self._server, self._verifier, self._floor, application, self.documents)
         other.revert_timer = self.revert_timer
@@ -117,7 +117,7 @@ class RevisionTracker:
         other.data_guard.records = self.data_guard.records
         return other
 
-    def inherit(self, former: "RevisionTracker") -> None:
+    def inherit(self, former: RevisionTracker) -> None:
         """Start from the revision of the application that has run this one's roles so far."""
         self.content, self.opened, self.is_guess = former.content, former.opened, former.is_guess
         self.roles_from = former.roles_from
@@ -199,7 +199,7 @@ class RevisionTracker:
             self.content = site.content
             self._verifier.in_use |= {site.content.digest}
 
-    def record_to_save(self, others: Sequence["RevisionTracker"] = ()) -> effective.KeptRevision | None:
+    def record_to_save(self, others: Sequence[RevisionTracker] = ()) -> effective.KeptRevision | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
         After a restart, the server agent uses the record to keep running that revision until the maintenance window
         opens. `others` are the trackers of the other applications.

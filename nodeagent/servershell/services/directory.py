@@ -166,7 +166,7 @@ class ServiceDirectory:
 
     # --- the site ----------------------------------------------------------------------------------------------------
 
-    async def watch(self, template: str) -> AsyncGenerator[service_messages.ServiceList, None]:
+    async def watch(self, template: str) -> AsyncGenerator[service_messages.ServiceList]:
         """Yield the site's services as soon as they are known, and after each change. The caller must close the
         generator.
         """

@@ -30,7 +30,7 @@ class LazyServiceDirectory:
         self._machine, self._env, self._get_tasks = machine, env, get_tasks
         self._directory: directory.ServiceDirectory | None = None
 
-    def _load(self) -> "directory.ServiceDirectory":
+    def _load(self) -> directory.ServiceDirectory:
         from nodeagent.servershell.services import directory  # noqa: PLC0415 the purpose of this module
 
         self._directory = self._directory or directory.ServiceDirectory(
@@ -42,7 +42,7 @@ class LazyServiceDirectory:
         if self._directory is not None:
             self._directory.notify()
 
-    def watch(self, template: str) -> AsyncGenerator[service_messages.ServiceList, None]:
+    def watch(self, template: str) -> AsyncGenerator[service_messages.ServiceList]:
         return self._load().watch(template)
 
     async def serve_peer(self, stream: streams.Stream, admission: bytes) -> None:

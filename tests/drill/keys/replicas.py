@@ -48,7 +48,7 @@ def _request(endpoint):
     try:
         with urllib.request.urlopen(f"http://{endpoint}/", timeout=systems.PATIENCE_S) as response:
             return response.read().decode().split() or None
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
 
 

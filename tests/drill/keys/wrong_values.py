@@ -131,7 +131,7 @@ def _serves(port):
     try:
         connection.request("GET", "/")
         return connection.getresponse().status == http.HTTPStatus.OK
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

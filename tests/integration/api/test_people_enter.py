@@ -28,7 +28,7 @@ class SingleServer:
         running.start("c1")
         clusters.until(lambda: running.run("status").code == 0, "the API answers")
 
-    def typed(self, *words: str, stdin: str = "", **variables: str) -> "subprocess.CompletedProcess[str]":
+    def typed(self, *words: str, stdin: str = "", **variables: str) -> subprocess.CompletedProcess[str]:
         ran = self.world.run(*words, given=stdin, **variables)
         return subprocess.CompletedProcess(words, ran.code, ran.out, ran.stderr)
 

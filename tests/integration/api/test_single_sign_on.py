@@ -454,7 +454,7 @@ async def test_a_user_logs_in_with_chromium_and_returns_to_the_requested_page(sy
         async def log_in_as(subject):
             await page.get_by_role("button", name="Continue with single sign-on").click()
             await page.get_by_placeholder("sub").fill(subject)
-            await page.get_by_role("button", name="Authorize").click()
+            await page.get_by_role("button", name="Authorize", exact=True).click()
 
         await page.goto(f"{user.place}/sso/callback?code=c&state=s")
         await expect(page.get_by_text("not started in this browser tab")).to_be_visible()
@@ -486,7 +486,7 @@ async def test_a_member_of_a_group_with_a_scope_for_keys_lands_on_its_folder(run
         await page.goto(user.place)
         await page.get_by_role("button", name="Continue with single sign-on").click()
         await page.get_by_placeholder("sub").fill("bea")
-        await page.get_by_role("button", name="Authorize").click()
+        await page.get_by_role("button", name="Authorize", exact=True).click()
         await expect(page.get_by_role("link", name="Edit /kv/till/price")).to_be_visible()
         await expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Keys"])
         assert (await system.last_audit_entry())["verb"] == Verb.SSO_FINISH, "no request has been denied since"

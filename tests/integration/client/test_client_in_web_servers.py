@@ -4,20 +4,18 @@ import contextlib
 import http.client
 import json
 import os
-import pathlib
 import signal
 import socket
 import subprocess
 import sys
 
-import msgspec
 import pytest
 
-from tests.support import conditions, small_client
+from tests.support import conditions, other_python, small_client
 from tiercast import testing
 
 APPLICATION = "tests.support.wsgi_application:application"
-UWSGI = [f"uwsgi_python3{sys.version_info.minor}", "--master", "--processes=2", "--need-app", "--module", APPLICATION]
+UWSGI = ["uwsgi_python3", "--master", "--processes=2", "--need-app", "--module", APPLICATION]
 GUNICORN = [sys.executable, "-m", "gunicorn", "--workers=2", "--timeout=0", "--no-control-socket", APPLICATION]
 
 
@@ -30,10 +28,10 @@ def _server():
 @pytest.fixture
 def run_workers(tmp_path):
     """Return a function that starts a web server, and returns the results of one request to each of its workers."""
-    (tmp_path / "msgspec").symlink_to(pathlib.Path(msgspec.__file__).parent)  # uWSGI embeds the system's Python
-    variables = os.environ | {"PREFIX": tmp_path.name, "PYTHONPATH": f"{small_client.CHECKOUT}:{tmp_path}"}
 
-    def run(command, listen_option):
+    def run(command, listen_option, *packages):
+        path = ":".join(map(str, (small_client.CHECKOUT, *packages)))
+        variables = os.environ | {"PREFIX": tmp_path.name, "PYTHONPATH": path}
         with socket.create_server(("127.0.0.1", 0)) as listener:
             address, descriptor = listener.getsockname(), listener.fileno()
             command = [*command, f"{listen_option}=fd://{descriptor}"]
@@ -66,7 +64,8 @@ def check_one_winner(results, *, is_preloaded):
 @pytest.mark.uwsgi
 @pytest.mark.parametrize("option", ["", "--lazy-apps", "--enable-threads", "--threads=2"])
 def test_one_worker_of_uwsgi_wins_a_transaction_and_missing_threads_are_logged(run_workers, option):
-    results = run_workers([*UWSGI, *option.split()], "--http-socket")
+    packages = other_python.folder_with("msgspec", other_python.SYSTEM_VERSION)  # uWSGI embeds the system's Python
+    results = run_workers([*UWSGI, *option.split()], "--http-socket", packages)
     check_one_winner(results, is_preloaded=option != "--lazy-apps")
     for result in results:
         assert ["--enable-threads" in one for one in result["warnings"]] == ([] if "threads" in option else [True] * 2)

@@ -86,7 +86,10 @@ class Service:
         def match():
             found[:] = self.system.request(base.Verb.KV_READERS, readers.ListReaders(prefix=self.folder))["readers"]
             orders = itertools.permutations(found) if len(found) == len(texts) else ()
-            return next((order for order in orders if all(map(str.__contains__, map(describe, order), texts))), None)
+            return next(
+                (order for order in orders if all(map(str.__contains__, map(describe, order), texts, strict=False))),
+                None,
+            )
 
         found = []
         return conditions.until(match, lambda: f"the readers are {texts}, not {found}")

@@ -35,7 +35,7 @@ async def _putting(shop: etcd_shop.Shop) -> None:
         await shop.good("put", "app/seen", "1")
 
 
-async def ended(watch: "subprocess.Popen[str]") -> tuple[str, str]:
+async def ended(watch: subprocess.Popen[str]) -> tuple[str, str]:
     return await anyio.to_thread.run_sync(lambda: watch.communicate(timeout=etcd_shop.WAIT_S))
 
 

@@ -129,7 +129,7 @@ async def members(session: aiohttp.ClientSession, node: Node) -> dict[str, str]:
     try:
         async with session.get(f"http://{node.rest}/cluster") as response:
             found = json.loads(await response.text())["members"]
-    except (aiohttp.ClientError, KeyError):
+    except aiohttp.ClientError, KeyError:
         return {}
     return {one["name"]: one["role"] if one["role"] == "leader" else one["state"] for one in found}
 

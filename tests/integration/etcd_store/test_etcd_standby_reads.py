@@ -230,7 +230,7 @@ def test_a_standby_stops_serving_when_the_store_needs_recovery(world, etcd):
     def is_refused():
         try:
             return code_at(connection, "app/a") != ""
-        except (errors.TiercastError, OSError):  # the standby has closed the connection
+        except errors.TiercastError, OSError:  # the standby has closed the connection
             return True
 
     def needs_recovery():

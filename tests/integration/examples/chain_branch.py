@@ -21,7 +21,7 @@ def visit():
     try:
         connection.request("GET", "/")
         match = re.match(r"Visitor (\d+) pays (\d+)% tax", connection.getresponse().read().decode())
-    except (OSError, http.client.HTTPException):  # A shop that stops can cut off its response.
+    except OSError, http.client.HTTPException:  # A shop that stops can cut off its response.
         return None
     finally:
         connection.close()

@@ -29,7 +29,7 @@ def temporary(tmp_path: pathlib.Path) -> Iterator[pathlib.Path]:
     assert [path.name for path in tmp_path.iterdir()] == []
 
 
-def started(temporary: pathlib.Path, *words: str) -> "subprocess.Popen[str]":
+def started(temporary: pathlib.Path, *words: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [str(installation.command()), "demo", *words],
         stdout=subprocess.PIPE,
@@ -40,7 +40,7 @@ def started(temporary: pathlib.Path, *words: str) -> "subprocess.Popen[str]":
     )
 
 
-def read_until(running: "subprocess.Popen[str]", word: str) -> str:
+def read_until(running: subprocess.Popen[str], word: str) -> str:
     """What it has printed when a line with the word comes."""
     assert running.stdout is not None
     text = ""

@@ -106,6 +106,5 @@ def test_the_python_of_a_release_has_every_standard_name_that_the_product_uses()
         for name in standard_names(path.read_bytes())
     }
     missing = missing_in(installation.release_python(), {name for _, name in used})
-    # `compression` is in the standard library from Python 3.14 on, and a release carries its backport.
-    absent = {(file, name) for file, name in used if name in missing and not name.startswith("compression")}
+    absent = {(file, name) for file, name in used if name in missing}
     assert absent == REPLACED | SET_LATER

@@ -166,7 +166,7 @@ def test_the_readme_and_the_tour_work_outside_of_a_checkout(installed: pathlib.P
     assert not (short / "tour").exists()
 
 
-def typed_through(screen: cli_process.Screen, running: "subprocess.Popen[str]") -> str:
+def typed_through(screen: cli_process.Screen, running: subprocess.Popen[str]) -> str:
     """Answer every question until the script ends; all that it showed."""
     reported, ends = "", time.monotonic() + TOUR_S
     while running.poll() is None:

@@ -78,7 +78,7 @@ class Pair:
         def done() -> bool:
             try:
                 found.append(json.loads(client.call(ask).body)["revision"])
-            except (errors.UnreachableError, api_client.ProblemError):
+            except errors.UnreachableError, api_client.ProblemError:
                 return False
             return True
 
@@ -268,7 +268,7 @@ def test_etcdctl_speaks_with_the_mic_of_the_document(pair: Pair) -> None:
         f"--cert={identity / 'server.pem'}", f"--key={identity / 'server.key'}", "--command-timeout=30s",
     ]  # fmt: skip
 
-    def etcdctl(*more: str) -> "subprocess.CompletedProcess[str]":
+    def etcdctl(*more: str) -> subprocess.CompletedProcess[str]:
         environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_USER": f"tool:{token}"}
         return subprocess.run([*words, *more], env=environment, capture_output=True, text=True, timeout=60, check=False)
 

@@ -6,6 +6,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+from compression import zstd
 
 import msgspec
 import pytest
@@ -18,7 +19,6 @@ from tiercast import errors
 from tiercast.api import routes
 from tiercast.common import limits
 from tiercast.connection import api_client, contexts, https
-from tiercast_core.support import zstd
 
 BINARIES = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), default=pathlib.Path())
 pytestmark = [

@@ -31,7 +31,7 @@ async def written(group: groups.Group, within_s: float) -> float:
                     await link.close()
                 if reply.succeeded:
                     return time.monotonic() - begun
-        except (OSError, TimeoutError, errors.TiercastError):
+        except OSError, TimeoutError, errors.TiercastError:
             pass
         assert time.monotonic() < begun + within_s
         await asyncio.sleep(0.05)

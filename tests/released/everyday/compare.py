@@ -45,7 +45,7 @@ def compare(new_program: str, seeds: Iterable[int], place: pathlib.Path) -> Resu
     """The previous release is installed in `place`, from the repository's history."""
     programs, result = (str(released_program.install(place, releases.PREVIOUS.commit)), new_program), Result()
     with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(len(programs)) as pool:
-        systems = list(pool.map(stack.enter_context, map(player.start_system, programs, ADDRESSES)))
+        systems = list(pool.map(stack.enter_context, map(player.start_system, programs, ADDRESSES, strict=False)))
         for seed in seeds:
             reported: set[str] = set()
             for number, differences in enumerate(_play(pool, systems, seed), 1):

@@ -157,13 +157,13 @@ class Player:
 
     # --- processes and their state ------------------------------------------------------------------------------------
 
-    def _start(self, *command: str, **variables: str) -> "subprocess.Popen[str]":
+    def _start(self, *command: str, **variables: str) -> subprocess.Popen[str]:
         with (self._system.root / "logs" / "programs.log").open("ab") as log:
             streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
             environment = self._system.environment | variables
             return subprocess.Popen(command, cwd=self._directory, env=environment, text=True, **streams)
 
-    def _start_exec(self, *words: str, **variables: str) -> "subprocess.Popen[str]":
+    def _start_exec(self, *words: str, **variables: str) -> subprocess.Popen[str]:
         command = (self._system.program_of(), "kv", "exec", self._folder, "--env-prefix", "SHOP_")
         return self._start(*command, *words, **variables)
 

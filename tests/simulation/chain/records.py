@@ -61,7 +61,7 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
     forecast: dict | None = None
     parts: dict = {}
     """For each team that the request may concern, the document and the programs as that team sees them."""
-    records: "Records"
+    records: Records
 
     def announces(self, pattern):
         """Return whether the command has printed a phrase. A wrong result passes if the product announces it, so
@@ -100,7 +100,7 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     settings: dict
     started_at: float
     started_wall: float
-    previous: "Run | None"
+    previous: Run | None
     """The run of this role before, on the same disk."""
     ready_at: float = math.inf
     stopped_at: float = math.inf

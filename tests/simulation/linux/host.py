@@ -155,7 +155,7 @@ def _environment(pid):
 def _lock_holder(directory):
     try:
         pid = int((pathlib.Path(directory) / lock.FILE).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return pid if pid in KERNEL.current.machine.processes else None
 

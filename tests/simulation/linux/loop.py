@@ -23,9 +23,9 @@ class Task(asyncio.Task):
 class Watch:
     """Calls a function for as long as a descriptor is ready."""
 
-    def __init__(self, loop, is_ready, callback, arguments):
+    def __init__(self, loop, is_ready, callback, arguments, context):
         self._is_ready, self._callback, self._arguments = is_ready, callback, arguments
-        self._call = kernel.Call(loop.process, loop, self._run, (), contextvars.copy_context())
+        self._call = kernel.Call(loop.process, loop, self._run, (), context or contextvars.copy_context())
         self._is_queued = False
         self.cancel = self._call.cancel
 
@@ -126,11 +126,11 @@ class Loop(asyncio.SelectorEventLoop):
 
     # --- descriptors ----------------------------------------------------------------------------------------------
 
-    def _add_reader(self, descriptor, callback, *arguments):
-        return self._watch(descriptor, "reader", callback, arguments)
+    def _add_reader(self, descriptor, callback, *arguments, context=None):
+        return self._watch(descriptor, "reader", callback, arguments, context)
 
-    def _add_writer(self, descriptor, callback, *arguments):
-        return self._watch(descriptor, "writer", callback, arguments)
+    def _add_writer(self, descriptor, callback, *arguments, context=None):
+        return self._watch(descriptor, "writer", callback, arguments, context)
 
     def _remove_reader(self, descriptor):
         return self._unwatch(descriptor, "reader")
@@ -138,7 +138,7 @@ class Loop(asyncio.SelectorEventLoop):
     def _remove_writer(self, descriptor):
         return self._unwatch(descriptor, "writer")
 
-    def _watch(self, descriptor, kind, callback, arguments):
+    def _watch(self, descriptor, kind, callback, arguments, context):
         self._unwatch(descriptor, kind)
         number = descriptor if isinstance(descriptor, int) else descriptor.fileno()
         if number < sockets.FIRST_DESCRIPTOR:
@@ -146,7 +146,7 @@ class Loop(asyncio.SelectorEventLoop):
         else:
             end = sockets.OPEN[number].end
             watches, is_ready = end.watches, end.is_readable if kind == "reader" else end.is_writable
-        watch = watches[number, kind] = Watch(self, is_ready, callback, arguments)
+        watch = watches[number, kind] = Watch(self, is_ready, callback, arguments, context)
         self._watches[number, kind] = watches
         watch.check()
         return watch

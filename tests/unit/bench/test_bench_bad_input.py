@@ -123,7 +123,7 @@ def test_growth_of_nothing_and_sites_without_servers_are_refused() -> None:
     assert "every site needs a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
 
 
-async def cut(after: int, problem: BaseException | None) -> AsyncGenerator[measures.Measure, None]:
+async def cut(after: int, problem: BaseException | None) -> AsyncGenerator[measures.Measure]:
     for _ in range(after):
         yield ONE
     if problem is not None:

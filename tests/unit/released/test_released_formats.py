@@ -120,7 +120,7 @@ def decoded(module: types.ModuleType) -> Iterator[Any]:
         for wanted in places.get(node.func.attr, []):
             try:
                 yield eval(ast.unparse(wanted), vars(module))
-            except (NameError, AttributeError):
+            except NameError, AttributeError:
                 continue
 
 

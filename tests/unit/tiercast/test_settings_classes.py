@@ -121,12 +121,12 @@ def test_a_dataclass_keeps_its_field_validators():
     assert folders.load(mixed(str, namespace={"shout": shout}), {"f": "a"})[0].f == "A"
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="pydantic accepts this TypedDict")
 def test_a_dataclass_that_only_msgspec_can_read_warns_of_its_constraints():
     class Limits(typing.TypedDict):
         rate: int
 
-    settings, (warning,) = folders.load(mixed(Limits), {"f/rate": "5"})
+    unreadable = Annotated[Limits, pydantic.Field(discriminator="kind")]
+    settings, (warning,) = folders.load(mixed(unreadable), {"f/rate": "5"})
     assert (settings.f, "constraints do not apply" in warning) == ({"rate": 5}, True)
 
 

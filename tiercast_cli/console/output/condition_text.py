@@ -1,7 +1,5 @@
 """Formats the health, progress and presence of sites, servers and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tiercast.api import base, programs, views

@@ -85,7 +85,7 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
     column_count = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
     for row in cells:
         last = _wrap(row[column_count - 1], limit - starts[column_count - 1])
-        lines = [GAP.join([*map(str.ljust, row[: column_count - 1], widths), last[0]])]
+        lines = [GAP.join([*map(str.ljust, row[: column_count - 1], widths, strict=False), last[0]])]
         lines += [" " * starts[column_count - 1] + line for line in last[1:]]
         below = [
             f"{name.lower()}: {cell}"

@@ -40,5 +40,5 @@ def _add_events(value: object, events: list[yaml.Event]) -> None:
 def _to_event(value: object) -> yaml.Event:
     """A text that would be read as another type must be quoted."""
     node = _DUMPER.represent_data(value)
-    is_plain = _DUMPER.resolve(yaml.ScalarNode, node.value, (True, False)) == node.tag  # type: ignore[no-untyped-call]
+    is_plain = _DUMPER.resolve(yaml.ScalarNode, node.value, (True, False)) == node.tag
     return yaml.ScalarEvent(None, node.tag, (is_plain, isinstance(value, str)), node.value)

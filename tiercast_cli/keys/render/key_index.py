@@ -7,12 +7,12 @@ prefix, so a key that is absent from that part may still exist.
 
 import bisect
 import collections
-import os
 from collections.abc import Callable
 
 from tiercast import errors
 from tiercast.connection import api_client
 from tiercast_cli.keys.render import snapshot
+from tiercast_core.support import prefixes
 
 _SEPARATE_READS = 32  # in one top-level folder; after that many, the folder that they have in common is read
 DENIED = frozenset({errors.NotAllowedError.code, errors.UsageError.code})
@@ -74,7 +74,7 @@ class KeyIndex:
         names = self._separate[snapshot.top_folder(selection)]
         names.append(selection.name)
         if len(names) == _SEPARATE_READS:
-            folder = snapshot.Selection(os.path.commonprefix(names).rpartition("/")[0] + "/", prefix=True)  # noqa: RUF071 keys are no paths
+            folder = snapshot.Selection(prefixes.common(names).rpartition("/")[0] + "/", prefix=True)
             if folder not in self._fetched and folder.name != snapshot.USER_KEYS:
                 self._try_to_load(folder)
             names.clear()

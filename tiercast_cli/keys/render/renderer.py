@@ -16,7 +16,7 @@ import subprocess
 import tempfile
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
-from typing import IO, TYPE_CHECKING, NoReturn, TypeVar
+from typing import IO, TYPE_CHECKING, NoReturn
 
 import msgspec
 
@@ -32,7 +32,6 @@ from tiercast_core.support import syscalls
 if TYPE_CHECKING:
     from tiercast_cli.keys.render import folder_reports
 
-_Result = TypeVar("_Result")
 FILE = "{file}"
 COMMAND_S = 300.0  # a command that hangs must not stop the watch, but a restart by systemd may take 180 s
 _ATTEMPTS = 3  # to read one snapshot; the second attempt starts from the current revision
@@ -145,7 +144,7 @@ class Renderer:
                 if self._source.wait_for_change(wait_s):
                     plan.on_change(now())
 
-    def _start_reports(self, stack: contextlib.ExitStack) -> "folder_reports.FolderReports":
+    def _start_reports(self, stack: contextlib.ExitStack) -> folder_reports.FolderReports:
         """Begin to report on a named folder at once, so that a wait includes the first rendering."""
         from tiercast_cli.keys.render import folder_reports  # noqa: PLC0415 a single rendering starts sooner without it
 
@@ -202,7 +201,7 @@ class Renderer:
         except OSError as error:
             self._console.message(f"warning: `tiercast status` cannot be updated: {redaction.reason(error)}")
 
-    def _attempt(self, step: schedule.Step, action: Callable[[], _Result]) -> _Result | None:
+    def _attempt[Result](self, step: schedule.Step, action: Callable[[], Result]) -> Result | None:
         """Return the result of a step, or None if it fails. An error is printed once, however often it recurs."""
         try:
             result = action()

@@ -4,13 +4,13 @@ Invariant: all keys in a `Snapshot` are as they were at its `revision`.
 """
 
 import collections
-import os
 from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
 from tiercast.api import kv
 from tiercast.common import key_names
+from tiercast_core.support import prefixes
 
 USER_KEYS = "/kv/"
 
@@ -24,7 +24,7 @@ class Selection(msgspec.Struct, frozen=True, order=True):
     def contains(self, key: str) -> bool:
         return key.startswith(self.name) if self.prefix else key == self.name
 
-    def covers(self, other: "Selection") -> bool:
+    def covers(self, other: Selection) -> bool:
         return other.name.startswith(self.name) if self.prefix else other == self
 
 
@@ -38,7 +38,7 @@ class Folder(msgspec.Struct, frozen=True):
     revision: int
     values: Values
 
-    def has_same_keys(self, other: "Folder | None") -> bool:
+    def has_same_keys(self, other: Folder | None) -> bool:
         return other is not None and self.values == other.values
 
 
@@ -47,7 +47,7 @@ def enclose(selections: Collection[Selection]) -> Selection:
     if len(selections) == 1:
         return next(iter(selections))
     names = [selection.name for selection in selections]
-    return Selection(os.path.commonprefix(names), prefix=True)  # noqa: RUF071 a prefix may end anywhere
+    return Selection(prefixes.common(names), prefix=True)
 
 
 def top_folder(selection: Selection) -> str:

@@ -54,7 +54,7 @@ class _Watch:
         self,
         target: Target,
         follow: Callable[[OnOutage], Iterator[Update]],
-        inbox: "queue.SimpleQueue[_Message]",
+        inbox: queue.SimpleQueue[_Message],
     ) -> None:
         self.target, self.is_stopped = target, False
         self._follow, self._inbox = follow, inbox
@@ -219,7 +219,7 @@ class Source(abc.ABC):
         return False
 
     @abc.abstractmethod
-    def prepare_reports(self, reader: str) -> "reports.Send":
+    def prepare_reports(self, reader: str) -> reports.Send:
         """Return the function that delivers acknowledgements to the origin of the keys."""
 
     @abc.abstractmethod
@@ -314,13 +314,13 @@ class Coordinator(Source):
     def _plan_watches(self) -> set[snapshot.Selection]:
         return snapshot.plan_watches(self._selections, self._denied) if self._snapshot.revision else set()
 
-    def _connect(self) -> "transport.Transport":
+    def _connect(self) -> transport.Transport:
         from tiercast import transport  # noqa: PLC0415 only a watch at the coordinator needs a direct connection
 
         self._api = self._api or transport.create(self._console.system(), 0.0)
         return self._api
 
-    def prepare_reports(self, reader: str) -> "reports.Send":  # noqa: ARG002 only a role needs the name
+    def prepare_reports(self, reader: str) -> reports.Send:  # noqa: ARG002 only a role needs the name
         from tiercast.settings import reports  # noqa: PLC0415 as above
 
         return functools.partial(reports.send_ack, self._connect())
@@ -401,7 +401,7 @@ class Local(Source):
         local_socket.read_published_keys(self._socket, name, prefix=False)
         return super().read_folder(name)
 
-    def prepare_reports(self, reader: str) -> "reports.Send":
+    def prepare_reports(self, reader: str) -> reports.Send:
         from tiercast.settings import reports  # noqa: PLC0415 a single rendering starts sooner without it
 
         return reports.AgentReports(self._socket, reader, None).send

@@ -36,7 +36,7 @@ class NewSections(NamedTuple):
     """Where a user has written each selector. Only such a selector can be a typo."""
 
     @classmethod
-    def from_stored(cls, stored: site_values.FolderSections) -> "NewSections":
+    def from_stored(cls, stored: site_values.FolderSections) -> NewSections:
         return cls(msgspec.convert(msgspec.to_builtins(stored), site_values.SectionsChange))
 
 

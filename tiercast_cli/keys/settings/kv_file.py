@@ -275,7 +275,7 @@ def _reads_back(file: str, text: str, place: settings_keys.Place, *, is_text: bo
     conversion = settings_keys.Conversion({})
     try:
         root = settings_formats.read("", file).root
-    except (findings_output.InvalidError, errors.TooLargeError):
+    except findings_output.InvalidError, errors.TooLargeError:
         return False
     if root.value.keys() != {"key"} or settings_keys.is_plain_text(root.value["key"]) != is_text:
         return False

@@ -28,7 +28,7 @@ def parse_target(text: str, wall: float) -> dict[str, int]:
             time = dt.datetime.fromisoformat(text.upper()).astimezone().timestamp()
         else:  # a number without a unit is probably a mistyped revision or time
             time = wall - durations.parse_seconds(text) if text[-1:].isalpha() else 0.0
-    except (ValueError, OverflowError, OSError, errors.UsageError):
+    except ValueError, OverflowError, OSError, errors.UsageError:
         time = 0.0
     if time < 1:
         raise errors.UsageError(f"invalid value for --to: {text[:40]!r}", hint=_HINT)

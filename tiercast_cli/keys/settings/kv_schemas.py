@@ -36,7 +36,7 @@ class Schemas:
     def own_text(self, folder: str) -> str | None:
         return next((one.text for one in self.stored if one.owned and one.prefix == folder), None)
 
-    def with_change(self, change: kv.SchemaChange) -> "Schemas":
+    def with_change(self, change: kv.SchemaChange) -> Schemas:
         """Add a change, unless the folder already has that schema."""
         old, new = (
             text and msgspec.json.encode(msgspec.json.decode(text), order="sorted")
@@ -45,7 +45,7 @@ class Schemas:
         return self if old == new else dataclasses.replace(self, change=change)
 
     @functools.cached_property
-    def resulting(self) -> "Schemas":
+    def resulting(self) -> Schemas:
         """The schemas after the change."""
         if (change := self.change) is None:
             return self

@@ -43,7 +43,9 @@ def read_owned_folders(console: session.Session, prefix: str) -> list[key_lines.
 def to_item(value: site_values.Value) -> kv.Item:
     """Convert a value that the site has. If the value is in base64, the key of an item is too."""
     fields = {name: getattr(value, name) for name in kv.Item.__struct_fields__}
-    return kv.Item(**fields | ({"key": key_requests.to_base64(value.key.encode())} if value.encoding else {}))
+    if value.encoding:
+        fields["key"] = key_requests.to_base64(value.key.encode())
+    return kv.Item(**fields)
 
 
 def describe_source(words: str, section: str) -> str:

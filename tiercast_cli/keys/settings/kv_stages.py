@@ -196,7 +196,7 @@ def follow(
             if change.state == staged_changes.RUNNING and change.waits_for not in {"", waits_for}:
                 waits_for = change.waits_for
                 console.progress(f"stage {change.stage} of {len(change.stages)}: waiting for {waits_for}")
-    except (KeyboardInterrupt, errors.TiercastError):
+    except KeyboardInterrupt, errors.TiercastError:
         console.message(describe_continuation(change))
         raise
     if change.state == staged_changes.RUNNING:
@@ -252,7 +252,7 @@ def _read_states(
 def _read_through_outages(console: session.Session, folder: str, index: str, wait_s: float) -> staged_changes.Found:
     """With an `index`, the coordinator responds when the change has advanced. One of release 0.12.0 gives no index."""
     deadline, waiting = console.clock.monotonic() + OUTAGE_S, {"index": index, "wait": f"{max(wait_s, 0.1):.1f}s"}
-    ask = key_requests.get("staged", {"prefix": folder} | (waiting if index else {}))
+    ask = key_requests.get("staged", {"prefix": folder, **(waiting if index else {})})
     while True:
         try:
             answer = console.client().call(msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S))

@@ -62,7 +62,7 @@ class Entries:
         if len(self._errors) == limits.FINDINGS:
             self.check()
 
-    def check(self) -> "Entries":
+    def check(self) -> Entries:
         if self._errors:
             raise findings_output.InvalidError(self._errors, {})
         return self

@@ -7,7 +7,6 @@ import re
 import threading
 import time
 from collections.abc import Sequence
-from typing import Generic
 
 import msgspec
 
@@ -42,7 +41,7 @@ def name_program(words: Sequence[str]) -> str:
     return name
 
 
-class Turns(Generic[settings_turns.V]):
+class Turns[V: settings_turns.Values]:
     """The turns of this process. `send` is the `reports.Send` of its settings, and `attach` comes before the rest."""
 
     def __init__(self, console: session.Session, api: transport.Transport, name: str, words: Sequence[str]) -> None:
@@ -52,7 +51,7 @@ class Turns(Generic[settings_turns.V]):
         self._command = "" if name else _digest_command(words)
         self._has_warned = False
         self._lock = threading.Lock()
-        self._taker: settings_turns.TurnTaker[settings_turns.V] | None = None
+        self._taker: settings_turns.TurnTaker[V] | None = None
         self._reporter: reports.Reporter | None = None
         self._wakeup = threading.Event()
         self._summary: object = None
@@ -70,7 +69,7 @@ class Turns(Generic[settings_turns.V]):
 
     def attach(
         self,
-        fallback: settings_fallback.Fallback[settings_turns.V],
+        fallback: settings_fallback.Fallback[V],
         reporter: reports.Reporter,
         wakeup: threading.Event,
     ) -> None:

@@ -82,10 +82,10 @@ class Node(NamedTuple):
         place = self.position
         return findings.Finding("S00", "error", (), message, hint, place.file, place.line, place.column)
 
-    def with_tag(self, tag: str) -> "Node":
+    def with_tag(self, tag: str) -> Node:
         return self._replace(mark=msgspec.structs.replace(self.mark, tag=tag))
 
-    def without_tags(self) -> "Node":
+    def without_tags(self) -> Node:
         """Return the value as it is if nothing precedes it. The names with `!reset` are left out."""
         node = self.with_tag("") if self.mark.tag else self
         if not isinstance(self.value, dict):
@@ -101,7 +101,7 @@ class Node(NamedTuple):
             for own, below in self.value.items():
                 yield from below.find_overrides(f"{name}/{own}")
 
-    def find_resets(self) -> Iterator["Node"]:
+    def find_resets(self) -> Iterator[Node]:
         if self.mark.tag == positions.RESET:
             yield self
         elif isinstance(self.value, dict):
@@ -135,7 +135,7 @@ class Place(NamedTuple):
     def is_secret(self) -> bool:
         return self.secret is not None or self.schema.shape.is_secret
 
-    def child(self, name: str, siblings: key_shapes.Shape) -> "Place":
+    def child(self, name: str, siblings: key_shapes.Shape) -> Place:
         """`siblings` is the shape of this place, narrowed by all names that it has."""
         shape = siblings if siblings.allows(name) else self.schema.shape
         is_known = self.schema is not NO_SCHEMA and shape.allows(name)
@@ -293,7 +293,7 @@ class Conversion:
         if isinstance(node.value, list):
             shapes = map(place.schema.shape.item, range(len(node.value)))
             places = (place._replace(schema=Schema(shape, is_owned=True)) for shape in shapes)
-            return list(map(self._to_json_value, node.value, places))
+            return list(map(self._to_json_value, node.value, places, strict=False))
         value = self._parse_scalar(node, place)
         return msgspec.Raw(node.text) if _is_number(value) and key_types.JSON_NUMBER.fullmatch(node.text) else value
 

@@ -108,7 +108,7 @@ def _names(node: settings_keys.Node) -> list[str]:
 def _holds(condition: settings_keys.Node, active: AbstractSet[str]) -> bool:
     try:
         results = [_evaluate([")", *reversed(_TOKEN.findall(text))], active, 0) for text in _texts(condition)]
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         place, hint = condition.position, "combine names with !, & and |, and use parentheses to mix & with |"
         found = findings.Finding("S00", "error", (), "invalid profiles", hint, place.file, place.line, place.column)
         raise findings_output.InvalidError([found], {}) from None

@@ -39,7 +39,7 @@ class _AgentClient:
         self.layout = settings.find_layout(os.environ, directory)
         self.ask = functools.partial(control_client.request, self.layout)
 
-    def find(self, name: str) -> tuple[str, "server_status.RoleStatus"]:
+    def find(self, name: str) -> tuple[str, server_status.RoleStatus]:
         """Look up a role on this server, and return the name of its worker process and the role's status. Raises
         `NotFoundError` if this server has no such role, and `UnreachableError` if the server agent is not running.
         """

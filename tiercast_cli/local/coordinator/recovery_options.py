@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -13,7 +13,6 @@ from tiercast_cli.console import revision_number
 if TYPE_CHECKING:
     from coordinator.runtime.store import recovery
 
-_Command = TypeVar("_Command", bound=Callable[..., object])
 
 REVISION = click.option(
     "--revision",
@@ -33,7 +32,7 @@ SUPERSEDE = click.option(
 )
 
 
-def listen_option(default: str | None) -> Callable[[_Command], _Command]:
+def listen_option[Command: Callable[..., object]](default: str | None) -> Callable[[Command], Command]:
     return click.option(
         "--listen",
         "listen_s",
@@ -49,7 +48,7 @@ def print_progress(line: str) -> None:
     click.echo(line, err=True)
 
 
-def confirm_recovery(result: "recovery.SearchResult", revision: int | None, *, yes: bool) -> "recovery.SearchResult":
+def confirm_recovery(result: recovery.SearchResult, revision: int | None, *, yes: bool) -> recovery.SearchResult:
     """Print what the recovery will do, and return the result with the revision that the operator has confirmed.
     Raises `UsageError` if there is no terminal to ask on.
     """

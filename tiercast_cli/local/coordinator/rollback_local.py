@@ -123,7 +123,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
     return _Waiter(client, applied.rollout, clock.SystemClock()).wait(WaitLevel(level), timeout_s)
 
 
-def _show_plan(client: "_ControlClient", request: api_base.Rollback) -> local_rollback.RollbackResult:
+def _show_plan(client: _ControlClient, request: api_base.Rollback) -> local_rollback.RollbackResult:
     """Request a dry run of the rollback, and print the resulting plan. Raises `TiercastError` if the coordinator
     rejects the rollback or does not respond.
     """

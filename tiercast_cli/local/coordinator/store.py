@@ -69,7 +69,7 @@ store.add_command(cluster.form)
 store.add_command(cluster.ready)
 
 
-def _store(directory: str | None) -> "inspect.StoreCommands":
+def _store(directory: str | None) -> inspect.StoreCommands:
     from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
 
     return etcd.store_commands_for(settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir))
@@ -240,7 +240,7 @@ def rejoin(directory: str | None) -> None:
     )
 
 
-def _store_env(directory: str | None) -> "handover.StoreEnv":
+def _store_env(directory: str | None) -> handover.StoreEnv:
     from coordinator.runtime.store import handover  # noqa: PLC0415
     from tiercast.common import clock  # noqa: PLC0415 as above
 

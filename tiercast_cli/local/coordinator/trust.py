@@ -59,7 +59,7 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
         file.write(result.newest_ca)
 
 
-def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.RotationProgress":
+def _request_rotation(directory: str | None, verb: str) -> servers_rotate_keys.RotationProgress:
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
 
     layout = settings.find_layout(os.environ, directory)
@@ -73,7 +73,7 @@ def _request_rotation(directory: str | None, verb: str) -> "servers_rotate_keys.
     return answer.rotation
 
 
-def _print_rotation_progress(progress: "servers_rotate_keys.RotationProgress") -> None:
+def _print_rotation_progress(progress: servers_rotate_keys.RotationProgress) -> None:
     click.echo(f"CAs           {progress.roots} trusted")
     click.echo(f"signing keys  {progress.keys} trusted")
     if progress.roots == 1 and progress.keys == 1:
@@ -94,7 +94,7 @@ def _print_rotation_progress(progress: "servers_rotate_keys.RotationProgress") -
     )
 
 
-def _wait_reason(waited: "servers_rotate_keys.LaggingServer") -> str:
+def _wait_reason(waited: servers_rotate_keys.LaggingServer) -> str:
     """Return why the rotation is waiting for a server, and what the operator can do."""
     if waited.held:
         return "needs the old signing key until it has started a waiting change; see `tiercast status`"

@@ -9,10 +9,11 @@ Invariants of a download:
 import contextlib
 import fcntl
 import hashlib
+import io
 import os
 import pathlib
 from collections.abc import Iterator
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 import click
 import msgspec
@@ -150,7 +151,7 @@ class ResumableDownload:
 
     def _digest(self) -> str:
         self._file.seek(0)
-        return hashlib.file_digest(self._file, "sha256").hexdigest()  # type: ignore[arg-type]  # a buffered file
+        return hashlib.file_digest(cast("io.BufferedIOBase", self._file), "sha256").hexdigest()
 
     def _attempt(self) -> remote.Session:
         """Copy during one session, and return its last state."""

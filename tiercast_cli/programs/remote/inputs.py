@@ -31,7 +31,7 @@ def is_redirected(stdin: BinaryIO) -> bool:
             return False
         has_data = any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
         return has_data or (stat.S_ISFIFO(status.st_mode) and not _is_readable(descriptor, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

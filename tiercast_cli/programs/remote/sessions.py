@@ -29,7 +29,7 @@ class Sessions:
         self.part_bytes = SMALLEST_PART_BYTES
         """How much input to send next. It follows what the sessions accept, because the rest must be sent again."""
 
-    def copy_for_thread(self) -> "Sessions":
+    def copy_for_thread(self) -> Sessions:
         """Return an object for the same sessions, for use in another thread."""
         return Sessions(self._console, self._client, self.id)
 

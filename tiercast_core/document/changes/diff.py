@@ -383,7 +383,7 @@ def _changed_fields(
 ) -> list[Change]:
     result = []
     if (old_fields := _plain_fields(old)) != (new_fields := _plain_fields(new)):
-        for index in itertools.compress(itertools.count(), map(operator.ne, old_fields, new_fields)):
+        for index in itertools.compress(itertools.count(), map(operator.ne, old_fields, new_fields, strict=False)):
             result.append(Change(_PLAIN_PATHS[index], old_fields[index], new_fields[index]))  # noqa: PERF401 faster
     if placements[0].node != placements[1].node:
         result.append(Change("node", placements[0].node, placements[1].node))

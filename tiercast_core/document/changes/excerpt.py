@@ -6,7 +6,7 @@ omitted items is reported. Items that require action from the user take preceden
 
 import itertools
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,8 +16,6 @@ from tiercast_core.document.changes import as_written, diff, group_summary, rend
 TEXTS_SHARE = 16  # part of the room that changed texts may take, so that roles are listed beside them
 GROUPS_SHARE = 16  # the same for the summaries of groups
 GROUPS = 200  # more rows than anyone reviews in a table
-
-_Item = TypeVar("_Item")
 
 
 class _Plan(transition.Plan, frozen=True, kw_only=True):
@@ -83,7 +81,7 @@ def encode_difference_json(difference: diff.Difference, room_bytes: int) -> msgs
     return msgspec.Raw(msgspec.json.encode(short))
 
 
-def _truncate_difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
+def _truncate_difference(difference: diff.Difference, budget: _SizeBudget) -> _Difference:
     fields, written = _fields(difference), as_written.without_internal_labels(difference)
     groups = budget.groups(group_summary.summaries(written))
     for name in ("sites", "servers", "settings", "templates", "idle", "renamed_sites"):
@@ -105,7 +103,7 @@ class _SizeBudget:
         self.left_out: dict[str, int] = {}
         self._room = room_bytes
 
-    def take_fitting(self, kind: str, items: Sequence[_Item]) -> tuple[_Item, ...]:
+    def take_fitting[Item](self, kind: str, items: Sequence[Item]) -> tuple[Item, ...]:
         """Return as many items from the start of the list as fit into the remaining bytes, and record how many
         items of this kind were omitted.
         """

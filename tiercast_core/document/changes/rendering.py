@@ -5,7 +5,6 @@ Every violated rule, offline server and changed role appears in the output, eith
 
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -150,9 +149,6 @@ def render_diff_with_omissions(difference: diff.Difference, *, full: bool = Fals
     return Rendered("\n".join(lines), page.left_out)
 
 
-_Item = TypeVar("_Item")
-
-
 class _SizeLimitedFormatter:
     """Formats the lists of a plan within a size limit in bytes. Each list shows its first items and says how many
     more there are.
@@ -169,12 +165,12 @@ class _SizeLimitedFormatter:
         """Return how many items and lines the output does not show individually."""
         return self._left_out + self._texts.left_out
 
-    def fitting_lines(
+    def fitting_lines[Item](
         self,
-        items: Sequence[_Item],
-        line: Callable[[_Item], str],
+        items: Sequence[Item],
+        line: Callable[[Item], str],
         things: str,
-        size: Callable[[_Item], int] = lambda _: 1,
+        size: Callable[[Item], int] = lambda _: 1,
     ) -> list[str]:
         """Return one line for each item that fits, followed by a line that says how many were omitted. An item
         may stand for several objects, such as a group of roles; `size` returns how many.

@@ -26,7 +26,7 @@ class EarlierSite(msgspec.Struct, frozen=True):
     former: tuple[names.SiteName, ...]
 
     @classmethod
-    def from_document(cls, document: model.Document, site: names.SiteName) -> "EarlierSite":
+    def from_document(cls, document: model.Document, site: names.SiteName) -> EarlierSite:
         return cls(tuple(sorted(document.structure.get(site, ()))), document.sites[site].former)
 
 

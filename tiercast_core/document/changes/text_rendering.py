@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from tiercast.common import wording
 from tiercast_core.document.changes import text_changes
+from tiercast_core.support import prefixes
 
 LINES = 40  # of one text, unless everything is requested
 LINES_ALL = 200  # of all texts together
@@ -27,7 +28,7 @@ class LineBudget:
         self.left_out = 0
 
 
-def format_diff_block(change: "text_changes.TextChange", room: LineBudget) -> str:
+def format_diff_block(change: text_changes.TextChange, room: LineBudget) -> str:
     """Format one changed text for the terminal: a heading, followed by the indented lines of the diff."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)
@@ -75,18 +76,12 @@ def _format_diff_line(line: str, other: str, *, cut: bool) -> str:
     if sign == "@":
         return line
     if cut and len(text) > CHARACTERS:
-        common = _common_prefix_length(text, other_text) if other else 0
+        common = len(prefixes.common((text, other_text))) if other else 0
         start = max(0, min(common - BEFORE, len(text) - CHARACTERS))
         text, other_text = _clip_line(text, start), _clip_line(other_text, start)
     if other and (_as_displayed(text) == _as_displayed(other_text) or _differs_in_tabs(text, other_text)):
         return sign + json.dumps(text)
     return sign + escape_invisible(text)
-
-
-def _common_prefix_length(text: str, other: str) -> int:
-    """Return the length of the common prefix."""
-    pairs = enumerate(zip(text, other, strict=False))
-    return next((index for index, (char, other_char) in pairs if char != other_char), min(len(text), len(other)))
 
 
 def _clip_line(text: str, start: int) -> str:

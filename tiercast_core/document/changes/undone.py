@@ -58,7 +58,7 @@ class Change:
         """Return a document without the roles, servers and sites that the change does not touch."""
         return self._narrow_values(_Values(body))
 
-    def _narrow_values(self, values: "_Values") -> bytes:
+    def _narrow_values(self, values: _Values) -> bytes:
         sections: dict[str, object] = dict(values.sections)
         for name in sections.keys() & self.keys.keys():
             entries = values.entries(name) if self.keys[name] else {}
@@ -140,7 +140,7 @@ def without_side_effects(
     return tuple(filter(is_undone, found))
 
 
-def _reaches_a_role(place: Place, active: "_Values", target: "_Values") -> bool:
+def _reaches_a_role(place: Place, active: _Values, target: _Values) -> bool:
     """Return whether a role inherits a template's value in both documents, or else whether the template is unused."""
     is_used = False
     for role in active.entries("roles").keys() & target.entries("roles").keys():

@@ -247,7 +247,7 @@ class CoreRoleCompleter:
             return
         used = {role.definition.field("order") for role in roles} - {None}
         old = {role.name: role.definition.order for role in self._running_roles(site, kind, master)}
-        last = max({*used, *old.values()} - {None}, default=0)
+        last = max((order for order in (*used, *old.values()) if order is not None), default=0)
         for role in open_roles:
             if role.name in old and old[role.name] not in used:
                 role.order = old[role.name]

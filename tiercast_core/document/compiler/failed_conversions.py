@@ -41,10 +41,10 @@ class Withheld:
     def __ge__(self, other: object) -> bool:
         return bool(self.value >= unwrap(other))
 
-    def __neg__(self) -> "Withheld":
+    def __neg__(self) -> Withheld:
         return Withheld(-self.value, self.error)
 
-    def __pos__(self) -> "Withheld":
+    def __pos__(self) -> Withheld:
         return Withheld(+self.value, self.error)
 
     def _fail(self, *_args: object) -> NoReturn:
@@ -110,7 +110,7 @@ def calculate(function: Callable[..., Any], *args: Any, is_deep: bool = False) -
     plain = [_unwrap_all(argument, found, is_deep=is_deep) for argument in args]
     try:
         result = function(*plain)
-    except (ArithmeticError, TypeError, ValueError):
+    except ArithmeticError, TypeError, ValueError:
         if found:  # as in a division by the 0
             raise found[0].error from None
         raise

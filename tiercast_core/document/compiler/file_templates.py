@@ -43,13 +43,13 @@ class _Site(template_values.TemplateObject):
         self.name, self.labels = site.name, dict(sorted(site.labels.items()))
 
     @property
-    def servers(self) -> "list[_ServerView]":
+    def servers(self) -> list[_ServerView]:
         servers = sorted(self._site.servers.values(), key=lambda server: server.name)
         sandbox.METER.get().spend(len(servers))
         return [_ServerView(self._context, server) for server in servers]
 
     @property
-    def roles(self) -> "list[_RoleView]":
+    def roles(self) -> list[_RoleView]:
         return _running_roles(self._context, (role for server in self._site.servers.values() for role in server.roles))
 
     def __eq__(self, other: object) -> bool:
@@ -69,7 +69,7 @@ class _ServerView(template_values.TemplateObject):
         return dict(sorted(self._server.settings.labels.items()))
 
     @property
-    def roles(self) -> "list[_RoleView]":
+    def roles(self) -> list[_RoleView]:
         return _running_roles(self._context, self._server.roles)
 
     def __eq__(self, other: object) -> bool:

@@ -55,7 +55,7 @@ from tiercast_core.document.compiler import (
 )
 
 Path = findings.Path
-_Origins = origins.Origins  # from Python 3.14 on, a field hides the module of its name
+_Origins = origins.Origins  # a field hides the module of its name
 _ROLE_FIELDS = tuple(name for name in model.Role.__struct_fields__ if name != "params")
 _NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
 

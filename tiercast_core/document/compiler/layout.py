@@ -8,7 +8,7 @@ servers and roles are checked against the limits before anything is generated.
 import collections
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -25,7 +25,6 @@ INTERFACE = "lan"
 _WORD = re.compile(r"\{([^{}]*)\}")
 
 Path = findings.Path
-_Settings = TypeVar("_Settings", bound=source.SourceServer)
 Scopes = tuple[tuple[Path, source.Variables], ...]
 """The variable maps that are in scope, each with its source path, starting with the most specific map."""
 
@@ -98,9 +97,9 @@ class Site(msgspec.Struct, eq=False):
     blueprint: ResolvedSiteTemplate
     labels: dict[str, str]
     scopes: Scopes
-    servers: "dict[str, Server]" = {}
+    servers: dict[str, Server] = {}
     """The servers by short name. A server from the top-level section is listed under its full name."""
-    roles: "dict[str, Role]" = {}
+    roles: dict[str, Role] = {}
     """The roles that the site defines without `run_on`, by short name."""
     type: model.SiteType | None = None
     domains: tuple[str, ...] | None = None
@@ -119,8 +118,8 @@ class Server(msgspec.Struct, eq=False):
     """The source paths that define the server, starting with the most specific one."""
     scopes: Scopes
     site: Site | None = None
-    roles: "list[Role]" = []
-    selected: "dict[str, Role]" = {}
+    roles: list[Role] = []
+    selected: dict[str, Role] = {}
     """The roles that a `run_on` selector places on this server, keyed by their name in the source document."""
     listed_at: Path = ()
     """The source path of the server's own `roles` list."""
@@ -503,7 +502,7 @@ class _Builder:
                     return name
         return site.name
 
-    def _with_interface(self, path: Path, settings: _Settings) -> _Settings:
+    def _with_interface[Settings: source.SourceServer](self, path: Path, settings: Settings) -> Settings:
         """Turn a server's `address` into an interface."""
         if settings.address is None:
             return settings

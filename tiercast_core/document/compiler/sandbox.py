@@ -388,7 +388,7 @@ def compile_template(text: str) -> jinja2.Template:
     try:
         tree = template_dialect.CheckInserter().visit(_StepCountInserter().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
-    except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
+    except RecursionError, SyntaxError, MemoryError, ValueError:  # the limits of Python's own compiler
         raise LimitExceededError(
             "the file template is nested too deeply or contains an expression that is too long"
         ) from None

@@ -62,7 +62,7 @@ def from_json(text: str) -> object:
     try:
         value = msgspec.json.decode(text.removeprefix("\ufeff"))
         return msgspec.json.decode(msgspec.json.encode(value, order="sorted"))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise template_values.HintedError(
             f"the filter `fromjson` cannot read {_describe(text)} as JSON",
             "store one complete JSON value, with its names and texts in double quotes",
@@ -76,9 +76,9 @@ def to_base64(text: str) -> str:
 
 def from_base64(text: str) -> str:
     """Implement the filter `b64decode`. Line breaks, missing padding and the alphabet for URLs are accepted."""
-    digits = "".join(text.split()).rstrip("=")
+    digits = "".join(text.split()).rstrip("=").replace("-", "+").replace("_", "/")
     try:
-        data = base64.b64decode(digits + "=" * (-len(digits) % 4), altchars=b"-_", validate=True)
+        data = base64.b64decode(digits, validate=True, padded=False)
     except ValueError:
         raise jinja2.TemplateRuntimeError("the filter `b64decode` has received text that is not base64") from None
     try:

@@ -67,7 +67,7 @@ class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
             late_values.warn_if_placeholder("a lookup", key)
         try:
             return obj[key]
-        except (TypeError, LookupError):
+        except TypeError, LookupError:
             if isinstance(key, str) and isinstance(obj, _WITH_ATTRIBUTES):
                 value = super().getattr(obj, key)
                 if not hasattr(type(value), "__self__"):  # a method

@@ -29,7 +29,7 @@ class _Tag(msgspec.Struct, eq=False):
     last_token: int = 0
     name: str = ""
     assigns: bool = False
-    block: "list[_Tag]" = []
+    block: list[_Tag] = []
     """For the first tag of a complete block, the block's other tags: each `elif` and `else`, and the end."""
 
 

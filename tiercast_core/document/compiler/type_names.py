@@ -4,7 +4,7 @@ A plug-in may already have one of these names, and then keeps it.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,8 +19,6 @@ CORE_TYPES: Mapping[str, names.RoleTypeName] = {
     "web": core_params.WS,
 }
 _PARAMS = {"coordinator": core_params.MicParams, "relay": core_params.IcParams, "web": core_params.WsParams}
-_Typed = TypeVar("_Typed", source.SourceTemplate, source.SourceRole)
-_Site = TypeVar("_Site", bound=source.SiteTemplate)
 
 
 def resolve(
@@ -54,10 +52,10 @@ def _typed_entries(document: source.SourceDocument) -> Iterator[model.Template |
         yield from (role for role in site.roles.values() if role is not None)
 
 
-def _rename_type(item: _Typed, types: Mapping[Any, str]) -> _Typed:
+def _rename_type[Typed: (source.SourceTemplate, source.SourceRole)](item: Typed, types: Mapping[Any, str]) -> Typed:
     return msgspec.structs.replace(item, type=types[item.type]) if item.type in types else item
 
 
-def _rename_types_in_site(site: _Site, types: Mapping[str, str]) -> _Site:
+def _rename_types_in_site[Site: source.SiteTemplate](site: Site, types: Mapping[str, str]) -> Site:
     roles = {key: role and _rename_type(role, types) for key, role in site.roles.items()}
     return msgspec.structs.replace(site, roles=roles)

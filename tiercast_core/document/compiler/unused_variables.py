@@ -22,7 +22,7 @@ class Usage:
         for path, _variables in scopes:
             self.names[path] |= names
 
-    def add(self, other: "Usage") -> None:
+    def add(self, other: Usage) -> None:
         """Add the names that `other` has recorded."""
         for path, names in other.names.items():
             self.names[path] |= names

@@ -249,7 +249,7 @@ def parse_schema(text: str) -> Mapping[str, Any]:
         raise errors.UsageError(f"the schema is too large: {size_bytes} bytes (limit {limits.KV_SCHEMA_BYTES})")
     try:
         schema = msgspec.json.decode(text, type=dict[str, Any])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise errors.UsageError("the schema must be a JSON object") from None
     if _is_too_deep(schema, 2 * preparation.MAX_DEPTH):
         raise errors.UsageError(f"the schema is nested too deeply (limit {preparation.MAX_DEPTH} levels)")

@@ -80,11 +80,11 @@ MISSING = _EXPECTED["required"].format('"')
 def _satisfies(parse: Callable[[str], object], text: str) -> bool:
     try:
         return bool(parse(text))
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return False
 
 
-def validator(schema: key_tree.Schema) -> "Validator":
+def validator(schema: key_tree.Schema) -> Validator:
     """Return a validator. Raises `ValueError` if the schema has a pattern that the library cannot match."""
     import jsonschema_rs  # noqa: PLC0415 only a system with schemas pays for its memory
 
@@ -98,14 +98,14 @@ def validator(schema: key_tree.Schema) -> "Validator":
 
 
 @functools.cache
-def meta_validator() -> "Validator":
+def meta_validator() -> Validator:
     """Return the validator of schemas themselves. The library contains the document that this address names."""
     import jsonschema_rs  # noqa: PLC0415 as above
 
     return jsonschema_rs.Draft202012Validator({"$ref": "https://json-schema.org/draft/2020-12/schema"}, offline=True)
 
 
-def first_error(checker: "Validator", value: object) -> "ValidationError | None":
+def first_error(checker: Validator, value: object) -> ValidationError | None:
     try:
         checker.validate(value)
     except ValueError as error:
@@ -113,7 +113,7 @@ def first_error(checker: "Validator", value: object) -> "ValidationError | None"
     return None
 
 
-def describe(error: "ValidationError") -> tuple[findings.Path, str]:
+def describe(error: ValidationError) -> tuple[findings.Path, str]:
     """Return the place of an error within the value, and a sentence with the expectation and the rule."""
     causes = _causes(error)
     expected = " or ".join(dict.fromkeys(map(_expected, causes)))
@@ -126,7 +126,7 @@ def describe_missing(name: str) -> str:
     return _EXPECTED["required"].format(_json(name))
 
 
-def _causes(error: "ValidationError") -> list["ValidationError"]:
+def _causes(error: ValidationError) -> list[ValidationError]:
     """Replace the error of `anyOf` with those of its alternatives, preferring those of the value's type and tag."""
     if error.kind.name not in {"anyOf", "oneOf"} or not all(error.kind.value):
         return [error]
@@ -141,11 +141,11 @@ def _causes(error: "ValidationError") -> list["ValidationError"]:
     return [one for one in closer if one.instance_path == closer[0].instance_path]
 
 
-def _is_wrong_type(union: "ValidationError", error: "ValidationError") -> bool:
+def _is_wrong_type(union: ValidationError, error: ValidationError) -> bool:
     return error.kind.name == "type" and error.instance_path == union.instance_path
 
 
-def _wrong_tags(union: "ValidationError", errors: list["ValidationError"]) -> list["ValidationError"]:
+def _wrong_tags(union: ValidationError, errors: list[ValidationError]) -> list[ValidationError]:
     """Return the errors of an alternative which say that a property selects another one, those of constants first."""
     direct = [one for one in errors if len(one.instance_path) == len(union.instance_path) + 1]
     choices = [
@@ -154,7 +154,7 @@ def _wrong_tags(union: "ValidationError", errors: list["ValidationError"]) -> li
     return [one for one in direct if one.kind.name == "const"] + choices
 
 
-def _expected(error: "ValidationError") -> str:
+def _expected(error: ValidationError) -> str:
     rule, detail = error.kind.name, error.kind.value
     if rule == "type":
         return " or ".join(_TYPES.get(name, f"a {name}") for name in reversed(detail))

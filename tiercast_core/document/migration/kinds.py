@@ -64,7 +64,7 @@ class ObservedState(msgspec.Struct, frozen=True):
         """Return the servers that may still have a document older than the active one."""
         return frozenset(server for live in self.live[1:] for server in live.servers)
 
-    def restrict_to(self, targets: Collection[names.ServerName]) -> "ObservedState":
+    def restrict_to(self, targets: Collection[names.ServerName]) -> ObservedState:
         """Return the state of only those servers that may connect to the interface addresses of `targets`."""
         if len(self.live) == 1 and not self.unready:
             return self

@@ -170,7 +170,7 @@ class _Positions:
         self._parts = [part for _, _, part in section_index.parts(files)]
         self._lines = {file[0]: section_index.lines(file) for file in files}
 
-    def map_finding_position(self, finding: findings.Finding, other: "_Positions") -> positions.Position:
+    def map_finding_position(self, finding: findings.Finding, other: _Positions) -> positions.Position:
         """Return the position that corresponds to that of a finding in the files of `other`."""
         if not self._parts:
             return positions.Position(finding.file, finding.line, finding.column)

@@ -87,7 +87,7 @@ def _merge_value(old: Any, one: Any, other: Any, path: str, *, other_wins: bool)
     is_removed = one is _MISSING or other is _MISSING
     present = [value for value in (old, one, other) if value is not _MISSING]
     if all(isinstance(value, dict) for value in present) and (not is_removed or path.rpartition("/")[2] in _CONTAINERS):
-        maps = [{} if value is _MISSING else value for value in (old, one, other)]
+        maps: list[Any] = [{} if value is _MISSING else value for value in (old, one, other)]
         entries = {
             key: _merge_value(
                 maps[0].get(key, _MISSING),

@@ -29,7 +29,7 @@ _TYPOGRAPHIC = re.compile("'[\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb]")
 
 _Grants = grants.Grants
 _Path = findings.Path
-_Finding = findings.Finding  # from Python 3.14 on, a field hides the module of its name
+_Finding = findings.Finding  # a field hides the module of its name
 
 
 class Source(msgspec.Struct, frozen=True):

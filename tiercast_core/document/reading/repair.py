@@ -95,7 +95,7 @@ def _deepest_last_first_key(fault: shape.Fault) -> tuple[int, int]:
     return len(fault.path), last if isinstance(last, int) else 0
 
 
-def _repair(repaired: "_Copy", fault: shape.Fault, lost: list[findings.Path]) -> None:
+def _repair(repaired: _Copy, fault: shape.Fault, lost: list[findings.Path]) -> None:
     if fault.missing:
         lost.append((*fault.path, fault.missing))
         repaired.holder(fault.path)[fault.missing] = _STAND_INS.get(fault.missing)

@@ -169,7 +169,7 @@ def _with_spelling(value: Any, mark: Any) -> Any:  # noqa: ANN401 plain data, an
     if isinstance(value, dict):
         return {key: _with_spelling(item, mark.below[key]) for key, item in value.items()}
     if isinstance(value, list):
-        return list(map(_with_spelling, value, mark.below))
+        return list(map(_with_spelling, value, mark.below, strict=False))
     return msgspec.Raw(mark.written) if mark.written and value is not None else value
 
 

@@ -79,7 +79,7 @@ class Users(msgspec.Struct, frozen=True):
     sites: frozenset[names.SiteName | None]
 
     @classmethod
-    def from_roles(cls, roles: Collection[expansion.PlacedRole]) -> "Users":
+    def from_roles(cls, roles: Collection[expansion.PlacedRole]) -> Users:
         """Return the users of a feature that these roles need."""
         return cls(
             frozenset(one.name for one in roles),

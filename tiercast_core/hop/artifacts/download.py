@@ -200,7 +200,7 @@ class Download:
         want, path = self._want, self._store.partial(offer.pack_id)
         try:
             await self._work(self._store, worker.Task("import", want.digest, pack_id=offer.pack_id, name=want.name))
-        except (pack.DamagedPackError, pack.DamagedBaseError):
+        except pack.DamagedPackError, pack.DamagedBaseError:
             path.unlink(missing_ok=True)
             raise
         if self._store.read_only:  # a server agent forwards no artifacts

@@ -75,7 +75,7 @@ class StalenessTracker(msgspec.Struct):
         """
         try:
             fresh = objects.decode_heartbeat(keyring.verify(raw, objects.Kind.FRESH))
-        except (errors.SignatureError, msgspec.DecodeError):
+        except errors.SignatureError, msgspec.DecodeError:
             return -1 if self.raw else 0
         if fresh.order >= self.order:
             return int(fresh.order > self.order)

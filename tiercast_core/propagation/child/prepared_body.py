@@ -76,7 +76,7 @@ class PrepareStatus(msgspec.Struct, frozen=True):
     def problems(self) -> tuple[Problem, ...]:
         return self.troubles
 
-    def with_problems(self, problems: Iterable[Problem]) -> "PrepareStatus":
+    def with_problems(self, problems: Iterable[Problem]) -> PrepareStatus:
         return msgspec.structs.replace(self, troubles=tuple(problems))
 
 

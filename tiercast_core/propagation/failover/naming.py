@@ -3,7 +3,6 @@ sets. A record uses only identities, so a rename never changes it. This module d
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -12,10 +11,8 @@ from tiercast_core import names
 from tiercast_core.document import expansion, references, standby
 from tiercast_core.propagation.failover import evidence, records
 
-_Name = TypeVar("_Name", bound=str)
 
-
-def _renamed(current: Mapping[_Name, _Name], earlier: Mapping[_Name, _Name]) -> dict[_Name, _Name]:
+def _renamed[Name: str](current: Mapping[Name, Name], earlier: Mapping[Name, Name]) -> dict[Name, Name]:
     taken = set(current.values())
     removed = {identity: name for identity, name in earlier.items() if name not in taken}
     return {identity: name for identity, name in {**removed, **current}.items() if identity != name}
@@ -28,7 +25,7 @@ class Names(msgspec.Struct, frozen=True):
     sets: Mapping[str, str] = {}
 
     @classmethod
-    def from_revision(cls, expanded: expansion.Expanded, earlier: "Names | None" = None) -> "Names":
+    def from_revision(cls, expanded: expansion.Expanded, earlier: Names | None = None) -> Names:
         """Return the names of one revision. A record outlives a removal for a while, so a role or a set that the
         revision no longer has keeps its name from `earlier`.
         """
@@ -40,7 +37,7 @@ class Names(msgspec.Struct, frozen=True):
             _renamed({standby.identity_of(one): standby.name_of(one) for one in members}, earlier.sets),
         )
 
-    def inverse(self) -> "Names":
+    def inverse(self) -> Names:
         """Return the translation from names to identities."""
         return Names(
             {name: identity for identity, name in self.roles.items()},

@@ -34,7 +34,7 @@ def sign(heads: Sequence[messages.SiteKeyDigests], signer: Callable[[str, bytes]
             level.append(level[-1])
         for index, path in enumerate(paths):
             path.append(level[(index >> height) ^ 1])
-        level, height = list(map(_parent, level[::2], level[1::2])), height + 1
+        level, height = list(map(_parent, level[::2], level[1::2], strict=False)), height + 1
     root = signer(messages.KIND, level[0])
     return [_ENCODE(messages.SignedHead(payload, path, root)) for payload, path in zip(payloads, paths, strict=True)]
 

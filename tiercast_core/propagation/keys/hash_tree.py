@@ -37,7 +37,7 @@ class Node(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     digest: bytes
     size_bytes: int
-    children: tuple["Node", ...] = ()
+    children: tuple[Node, ...] = ()
     entries: Mapping[bytes, Entry] = {}
     hashes: Mapping[bytes, bytes] = {}
 

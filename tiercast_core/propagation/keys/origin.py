@@ -204,7 +204,7 @@ class Origin:
         for site in sites:
             self._snapshots.pop(site, None)
 
-    def snapshot(self, site: names.SiteName, signer: "Signer", now: float) -> snapshot.Snapshot | None:
+    def snapshot(self, site: names.SiteName, signer: Signer, now: float) -> snapshot.Snapshot | None:
         """Return the current snapshot of a site, or None if nothing is published to it or it waits for a row."""
         if site in self._unlisted:
             return None
@@ -224,7 +224,7 @@ class Origin:
                 trees.update(parts if len(trees) + len(parts) <= site_trees.PREFIXES else {})
         return trees
 
-    def _head(self, site: names.SiteName, trees: _Trees, signer: "Signer") -> messages.SiteKeyDigests:
+    def _head(self, site: names.SiteName, trees: _Trees, signer: Signer) -> messages.SiteKeyDigests:
         deleted_until = max(map(self._deleted_until.__getitem__, self.sites[site]), default=0)
         return messages.SiteKeyDigests(
             signer.next_position(self.revisions[site]),

@@ -107,7 +107,7 @@ class Table:
     def cells_of(self, row: Row) -> dict[bytes, Cell]:
         return {cell.name: cell for cell in map(self.cells.__getitem__, row.cells)}
 
-    def has_same_numbers(self, other: "Table") -> bool:
+    def has_same_numbers(self, other: Table) -> bool:
         """Return whether equal rows of two tables have the same effect."""
         find = other.cells.get
         return all((own := find(number, cell)) is cell or own == cell for number, cell in self.cells.items())

@@ -6,20 +6,19 @@ change together with it.
 
 import functools
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from tiercast.common import limits
 from tiercast_core import names
 from tiercast_core.propagation.keys import hash_tree, site_table, snapshot
 
 PREFIXES: Final = 3 * limits.PUBLISHED_PREFIXES  # of one head with its parts; below `receiver.DRAFT_PREFIXES`
-_T = TypeVar("_T")
 
 Tables = Mapping[bytes, site_table.Table]
 """The site table of each folder that has one."""
 
 
-def overlapping(by_prefix: Mapping[bytes, _T], prefix: bytes) -> Mapping[bytes, _T]:
+def overlapping[T](by_prefix: Mapping[bytes, T], prefix: bytes) -> Mapping[bytes, T]:
     """Return the items whose prefixes contain a prefix or lie within it."""
     return {own: item for own, item in by_prefix.items() if own.startswith(prefix[: len(own)])}
 

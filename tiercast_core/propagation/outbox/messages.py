@@ -5,6 +5,7 @@ receipt for each. Both ends choose a random value that the other end must sign, 
 """
 
 from collections.abc import Mapping
+from compression import zstd
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
@@ -13,7 +14,6 @@ from tiercast import errors
 from tiercast.api import backlog
 from tiercast.common import limits
 from tiercast_core.propagation.protocol import messages
-from tiercast_core.support import zstd
 
 BATCH_KIND, RECEIPT_KIND = "outbox batch", "outbox receipt"
 MESSAGE_BYTES: Final = 4 * limits.OUTBOX_ENTRY_BYTES  # a whole report and the largest entry, with their keys
@@ -100,7 +100,7 @@ class Capacity(msgspec.Struct, frozen=True, array_like=True):
     def fits(self, cost_bytes: int) -> bool:
         return self.takes_one or cost_bytes <= self.size_bytes
 
-    def without(self, cost_bytes: int) -> "Capacity":
+    def without(self, cost_bytes: int) -> Capacity:
         return Capacity(max(0, self.size_bytes - cost_bytes)) if cost_bytes else self
 
 

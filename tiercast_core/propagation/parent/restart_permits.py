@@ -56,7 +56,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     is_return: bool = False
     """Whether the server gives back the permit that it has received for the request `number`."""
 
-    def as_return(self) -> "Request":
+    def as_return(self) -> Request:
         """Return the message that gives this request's permit back."""
         return msgspec.structs.replace(self, digest=names.Digest(""), is_return=True)
 

@@ -5,16 +5,12 @@ greeting, the machine sends one request, the server sends one response, and the 
 unauthenticated peer can do nothing else.
 """
 
-from typing import TypeVar
-
 import msgspec
 
 from tiercast import errors
 from tiercast.common import limits, redaction
 from tiercast_core import names
 from tiercast_core.propagation.protocol import messages
-
-_Word = TypeVar("_Word", bound=msgspec.Struct)
 
 PROTOCOL = 1
 JOIN = "servers.join"
@@ -171,7 +167,7 @@ def decode_leave(payload: bytes) -> LeaveRequest:
     return _decode(_LEAVE, payload)
 
 
-def _decode(decoder: "msgspec.msgpack.Decoder[_Word]", payload: bytes) -> _Word:
+def _decode[Word: msgspec.Struct](decoder: msgspec.msgpack.Decoder[Word], payload: bytes) -> Word:
     try:
         return decoder.decode(payload)
     except _UNREADABLE as error:

@@ -33,7 +33,7 @@ class Level(enum.IntEnum):
     RELEASED = 5
 
     @classmethod
-    def _missing_(cls, value: object) -> "Level | None":
+    def _missing_(cls, value: object) -> Level | None:
         """Treat an unknown level, which a newer version of Tiercast may send, as no progress."""
         return cls.NONE if isinstance(value, int) else None
 
@@ -52,7 +52,7 @@ class Outcome(enum.StrEnum):
     FAILED = "failed"
 
     @classmethod
-    def _missing_(cls, value: object) -> "Outcome | None":
+    def _missing_(cls, value: object) -> Outcome | None:
         """Treat an unknown outcome, which a newer version of Tiercast may send, as `ok`. The level in the same ack
         still shows the progress.
         """
@@ -128,7 +128,7 @@ class ChildKind(enum.StrEnum):
     """A kind of child that only newer versions know. No parent accepts it."""
 
     @classmethod
-    def _missing_(cls, value: object) -> "ChildKind | None":
+    def _missing_(cls, value: object) -> ChildKind | None:
         return cls.UNKNOWN if isinstance(value, str) else None
 
 
@@ -252,7 +252,7 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     default_user: str = ""
     """The user of the programs that name none, unless that is the agent's own user."""
 
-    def for_sending(self, epoch: names.Epoch) -> "AckState":
+    def for_sending(self, epoch: names.Epoch) -> AckState:
         """Return the ack with this epoch, and with the Tiercast version and the protocol of this process."""
         return msgspec.structs.replace(self, epoch=epoch, program=program.VERSION, max_protocol=PROTOCOL)
 

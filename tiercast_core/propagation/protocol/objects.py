@@ -105,7 +105,7 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
     """If set, `everyone` means only the servers in these `id_ranges`."""
 
     @classmethod
-    def select(cls, servers: Collection[names.ServerId], known: Collection[names.ServerId]) -> "HeldServers":
+    def select(cls, servers: Collection[names.ServerId], known: Collection[names.ServerId]) -> HeldServers:
         """Return a hold for these servers. `known` has all servers of the system."""
         if len(servers) <= limits.EARLY_SERVERS:
             return cls(servers=tuple(sorted(servers)))
@@ -122,7 +122,7 @@ class HeldServers(msgspec.Struct, frozen=True, array_like=True):
         is_covered = id_ranges.contains(self.ranges, server) if self.ranges else self.everyone
         return (is_covered or server in self.servers) and not self.for_replicas
 
-    def union(self, halt: "HeldServers") -> "HeldServers":
+    def union(self, halt: HeldServers) -> HeldServers:
         """Return a hold that also holds the servers of `halt`."""
         if halt == HeldServers():
             return self
@@ -328,7 +328,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     def version(self) -> names.Version:
         return names.Version(self.generation, self.active.revision)
 
-    def follows(self, other: "Target") -> bool:
+    def follows(self, other: Target) -> bool:
         """Return whether this target is an ordinary successor of `other`: it has the same generation, a higher
         serial number and a higher revision.
 
@@ -385,7 +385,7 @@ class AdmissionState(enum.StrEnum):
     EXPELLED = "expelled"
 
     @classmethod
-    def _missing_(cls, value: object) -> "AdmissionState | None":
+    def _missing_(cls, value: object) -> AdmissionState | None:
         """Treat an unknown membership state, which a newer version of Tiercast may send, as unassigned (`parked`)."""
         return cls.PARKED if isinstance(value, str) else None
 

@@ -7,7 +7,7 @@ Invariants:
 - A command cannot be replayed, because its number must be higher than that of every earlier command of its kind.
 """
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -87,9 +87,6 @@ class _Signed(Protocol):
     def number(self) -> CommandSequenceNumber: ...
 
 
-_Order = TypeVar("_Order", bound=_Signed)
-
-
 class OrderVerifier:
     """Verifies the coordinator's signed commands on a server. To prevent replays, it remembers the number of the
     last command of each kind that was accepted since the server agent started.
@@ -99,7 +96,9 @@ class OrderVerifier:
         self._server_id = server_id
         self._last: dict[str, CommandSequenceNumber] = {}
 
-    def accept(self, raw: bytes, kind: str, fields: type[_Order], keyring: signing.Keyring, boot: int) -> _Order:
+    def accept[Kind: _Signed](
+        self, raw: bytes, kind: str, fields: type[Kind], keyring: signing.Keyring, boot: int
+    ) -> Kind:
         """Verify and return a command that was signed as `kind`. Raises `SignatureError` if the command is invalid,
         and `ConflictError` if it is out of date or meant for another server.
         """

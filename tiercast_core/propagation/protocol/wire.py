@@ -119,7 +119,7 @@ def decode_shared_ack_part(start: bytes) -> messages.AckState | None:
     data = start + bytes(messages.OWN_BYTES)
     try:
         frame = _SPLIT.decode(data[HEADER_BYTES:])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
     return frame.shared if encode(frame) == data else None
 
@@ -134,7 +134,7 @@ def decode(payload: bytes | memoryview) -> messages.AnyFrame:
         error = errors.ProtocolError(f"received a malformed frame ({redaction.reason(problem)})")
     try:
         return _decode_partially(bytes(payload), error)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise error from None
 
 
@@ -156,7 +156,7 @@ def _decode_partially(payload: bytes, error: errors.ProtocolError) -> messages.A
     for raw in _PARTS.decode(parts[4])[: limits.SERVERS] if len(parts) > _ROLLUP_PARTS else ():
         try:
             groups.append(_GROUP.decode(raw))
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             rows += _placeholder_rows(raw, limits.SERVERS - len(rows))
     return messages.Rollup(seq, full, tuple(row for row in rows if row is not None), tuple(groups))
 
@@ -168,7 +168,7 @@ def _placeholder_rows(group: msgspec.Raw, most: int) -> list[messages.Row]:
     try:
         first, *_ = _PARTS.decode(group)
         servers = msgspec.msgpack.decode(first, type=list[names.ServerId])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return []
     return [messages.Row(server, True, None, UNREADABLE) for server in servers[:most]]
 
@@ -179,12 +179,12 @@ def _decode_row_leniently(raw: msgspec.Raw) -> messages.Row | None:
     """
     try:
         return _ROW.decode(raw)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         pass
     try:
         server, linked = _PARTS.decode(raw)[:_ROW_PARTS]
         server_id = names.ServerId(msgspec.msgpack.decode(server, type=str))
         bare_row = messages.Row(server_id, msgspec.msgpack.decode(linked, type=bool), None)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
     return msgspec.structs.replace(bare_row, remark=UNREADABLE) if bare_row.linked else bare_row

@@ -19,6 +19,7 @@ Invariants:
 
 import hashlib
 from collections import OrderedDict
+from compression import zstd
 from typing import cast
 
 from tiercast import errors
@@ -26,7 +27,6 @@ from tiercast.common import limits, redaction
 from tiercast_core import names
 from tiercast_core.propagation.protocol import messages
 from tiercast_core.propagation.transfer import prefix_digest
-from tiercast_core.support import zstd
 
 # Level 3 saves at most 3% of a document; a discarded delta takes twice as long, and all children wait for it.
 _LEVEL = 1
@@ -185,7 +185,7 @@ class BodyCache:
     def _is_delta_worthwhile(self, digest: names.Digest, base: str) -> bool:
         return len(self._cached_encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
-    def assemble(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
+    def assemble(self, assembly: Assembly, chunk: messages.Chunk) -> bytes | None:
         """Add a received chunk to `assembly`, taking the delta's base document from this cache. Return the document
         once it is complete, and None until then.
         """
@@ -211,7 +211,7 @@ class BodyCache:
         except errors.ProtocolError:
             return None
 
-    def cache_encoding(self, came: "Assembly", own: names.Digest) -> None:
+    def cache_encoding(self, came: Assembly, own: names.Digest) -> None:
         """Cache a document in the compressed form in which it arrived, so that a relay need not compress it again
         for its children. `came` is the finished download, and `own` is the digest of the relay's previous document.
 

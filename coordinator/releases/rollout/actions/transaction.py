@@ -514,7 +514,7 @@ class Transaction:
             )
         )
 
-    async def for_whole_system(self) -> "Transaction":
+    async def for_whole_system(self) -> Transaction:
         """Return a copy of this transaction whose state is that of the whole system. Raises `RefusedError` if the
         releases of other applications cannot continue concurrently.
         """

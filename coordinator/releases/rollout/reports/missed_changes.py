@@ -5,7 +5,6 @@ The answers come from the stored documents, so they do not depend on the records
 """
 
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from typing import TypeVar
 
 import anyio.lowlevel
 
@@ -18,15 +17,13 @@ from tiercast_core.document import release_labels
 EXAMINED = 16  # each change costs a comparison of two documents, and a branch may be offline for months
 _BATCH = 256  # servers that are compared without yielding to other tasks
 
-_Result = TypeVar("_Result")
 
-
-class _Cache(dict[tuple[object, ...], dict[names.ServerName, _Result]]):
+class _Cache[Result](dict[tuple[object, ...], dict[names.ServerName, Result]]):
     """Caches a result for each server that has been examined, until another document is active."""
 
     _active = ""
 
-    def section(self, active: names.Digest, *key: object) -> dict[names.ServerName, _Result]:
+    def section(self, active: names.Digest, *key: object) -> dict[names.ServerName, Result]:
         """Return the results for a key, to which the caller may add."""
         if active != self._active:
             self.clear()

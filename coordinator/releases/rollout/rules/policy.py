@@ -7,7 +7,7 @@ the change can fix a value, and the policy records the origin of every value.
 
 import enum
 from collections.abc import Iterator
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,7 +23,6 @@ CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is rever
 ONE_CANARY = ("1", rollout_settings.REST)
 
 _DEFAULTS = model.Rollout()
-_Value = TypeVar("_Value")
 
 
 class Kind(enum.StrEnum):
@@ -90,8 +89,8 @@ AT_REST = Situation()
 """A system in which no other change is in progress or waiting."""
 
 
-class _Setting(NamedTuple, Generic[_Value]):
-    value: _Value
+class _Setting[Value](NamedTuple):
+    value: Value
     origin: PolicyValueSource
 
 
@@ -245,7 +244,7 @@ def keep_of(document: model.Document) -> objects.MinReadyReplicas:
     )
 
 
-def _from_document(value: _Value, default: _Value, override: PolicyValueSource | None = None) -> _Setting[_Value]:
+def _from_document[Value](value: Value, default: Value, override: PolicyValueSource | None = None) -> _Setting[Value]:
     """Return the document's value of a setting, unless `override` sets that value aside."""
     if value == default:
         return _Setting(default, PolicyValueSource.DEFAULT)

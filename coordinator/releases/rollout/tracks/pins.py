@@ -98,7 +98,7 @@ async def add_to_both(
         now = await anyio.to_thread.run_sync(edit, active.texts, staged.texts)
         later = await anyio.to_thread.run_sync(edit, staged.texts, active.texts)
         return await composition.compile_source(ctx, now), await composition.compile_source(ctx, later)
-    except (document_source.InvalidError, errors.UsageError):
+    except document_source.InvalidError, errors.UsageError:
         raise merging.OverlapError("this change is not valid both with and without the rollout") from None
 
 

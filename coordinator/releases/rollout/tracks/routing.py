@@ -531,7 +531,7 @@ async def _group(
         document = await composition.compile_source(
             ctx, await composition.splice_sections(active.texts, new.texts, sections)
         )
-    except (document_source.InvalidError, errors.UsageError):
+    except document_source.InvalidError, errors.UsageError:
         return None
     difference = await plan.run_in_thread_if_large(
         document, diff.difference, active.document, document.document, ctx.catalogue

@@ -31,7 +31,7 @@ class Scope:
     def has_part(self, wanted: frozenset[str]) -> bool:
         return wanted in self._parts
 
-    def of_applications(self, wanted: frozenset[str], *documents: model.Document) -> "Scope":
+    def of_applications(self, wanted: frozenset[str], *documents: model.Document) -> Scope:
         """Return the part of the scope that concerns some applications; see
         `application_changes.restrict_difference`.
         """

@@ -57,7 +57,7 @@ class StoreHandle(msgspec.Struct, frozen=True):
     level: int
 
     @classmethod
-    def from_guard(cls, through: gateway.Gateway, prefix: str, result: GuardRecord) -> "StoreHandle":
+    def from_guard(cls, through: gateway.Gateway, prefix: str, result: GuardRecord) -> StoreHandle:
         location = transactions.DataLocation(prefix, result.guard.root, result.revision, result.guard.revision_offset)
         return cls(location, location.keys, reads.Reader(through, location.keys), result.guard.level)
 
@@ -221,7 +221,7 @@ async def delete_unused_chunks(through: gateway.Gateway, location: transactions.
             group = bytes.fromhex(item.key.removeprefix(start).decode())
             if not await _is_referenced(through, location.keys, group, _HOLDERS.decode(item.value)):
                 await _delete_if_unchanged(through, item, location.keys.chunks_prefix(group))
-    except (errors.TiercastError, msgspec.MsgspecError, ValueError):
+    except errors.TiercastError, msgspec.MsgspecError, ValueError:
         return
 
 

@@ -72,7 +72,7 @@ async def diagnose(
                 )
             if tls is None and await _serves_tls(endpoint):
                 return errors.RefusedError(f"etcd at {endpoint} requires TLS", hint="specify etcd's CA with --store-ca")
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return None
     return None
 
@@ -85,7 +85,7 @@ async def _probe_http2_greeting(endpoint: str, tls: ssl.SSLContext | None) -> by
     try:
         writer.write(_PREFACE)
         return await reader.readexactly(_HEAD_BYTES)
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         return b""
     finally:
         writer.transport.abort()

@@ -12,7 +12,7 @@ import contextlib
 import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 import anyio
 
@@ -20,8 +20,6 @@ from coordinator.store import commands, image, mvcc, port
 from coordinator.store.backends.etcd import gateway, keys, large_values, messages
 from tiercast import errors
 from tiercast.common import key_names
-
-T = TypeVar("T")
 
 # Data is copied in transactions small enough for etcd to accept without nesting.
 BATCH_BYTES: Final = large_values.INLINE_BYTES // 2
@@ -130,7 +128,7 @@ def _batches(puts: Iterable[commands.Put]) -> Iterator[Sequence[commands.Put]]:
         yield batch
 
 
-async def _run_concurrently(act: Callable[[T], Awaitable[None]], arguments: Iterable[T]) -> None:
+async def _run_concurrently[T](act: Callable[[T], Awaitable[None]], arguments: Iterable[T]) -> None:
     """Call `act` with each argument, and raise the first error."""
     remaining = iter(arguments)
 

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from coordinator.store.backends.etcd import access, keys, latency, logins, members, messages, refusals
 from tiercast import errors
@@ -28,8 +28,6 @@ BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets extra time for a slo
 PAUSE_S: Final = 0.05
 PROBE_S: Final = 10.0  # an etcd that takes longer is unavailable rather than slow
 _NOT_SENT: Final = errors.NoQuorumError("no request could be sent to etcd")
-
-A = TypeVar("A")
 
 
 class RetryMode(enum.Enum):
@@ -128,7 +126,7 @@ class Gateway:
     def term(self) -> int:
         return self._newest.raft_term
 
-    async def call(
+    async def call[A](
         self,
         path: str,
         message: messages.Message,
@@ -164,8 +162,8 @@ class Gateway:
             self.members.mark_failed(member)
             await call.wait_before_retry()
 
-    async def _send_request(
-        self, call: "_Call", member: members.Member, path: str, message: messages.Message, answer: type[A]
+    async def _send_request[A](
+        self, call: _Call, member: members.Member, path: str, message: messages.Message, answer: type[A]
     ) -> A:
         call.sent = False
         if not member.known:
@@ -183,7 +181,7 @@ class Gateway:
             self._check_no_data_loss(before, header, member)
         return value
 
-    async def _check(self, call: "_Call", member: members.Member) -> None:
+    async def _check(self, call: _Call, member: members.Member) -> None:
         """Check that an etcd member runs a supported version and belongs to the same etcd cluster as the other
         members.
 
@@ -237,7 +235,7 @@ class Gateway:
         if header.revision > self._newest.revision:
             self._newest = header
 
-    async def call_member(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
+    async def call_member[A](self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
         """Send a request to the given etcd member without failing over, even if the member has no quorum. Raises
         the errors of `members.request`.
         """
@@ -249,7 +247,7 @@ class Gateway:
             self.forget_token()
             return await self._call_member(member, path, message, answer)
 
-    async def _call_member(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
+    async def _call_member[A](self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
         call = _Call(self, RetryMode.READ)
         headers: dict[str, str] = {}
         while not headers:
@@ -264,7 +262,7 @@ class Gateway:
 
     # --- authentication -----------------------------------------------------------------------------------------------
 
-    async def headers(self, call: "_Call", member: members.Member) -> dict[str, str]:
+    async def headers(self, call: _Call, member: members.Member) -> dict[str, str]:
         """Return the HTTP headers for an etcd request. If a user is configured, they include the auth token, and the
         method logs in if necessary. Raises the errors of `Logins.log_in`.
         """

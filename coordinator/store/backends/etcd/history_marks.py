@@ -41,7 +41,7 @@ class WriteCounter(msgspec.Struct, frozen=True):
     diverged.
     """
 
-    def incremented_by(self, writer: int) -> "WriteCounter":
+    def incremented_by(self, writer: int) -> WriteCounter:
         """Return the write counter after `writer` has incremented it."""
         writers = self.writers
         if not writers or writers[-1].term != writer:

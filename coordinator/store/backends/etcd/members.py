@@ -15,7 +15,7 @@ import io
 import os
 import socket
 import ssl
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import aiohttp
 import msgspec
@@ -34,7 +34,6 @@ IDLE_S: Final = 15.0  # until an unused connection is closed
 _NO_SUCH_PATH: Final = 404
 _UNKNOWN, _UNIMPLEMENTED = 2, 12  # gRPC codes
 
-A = TypeVar("A")
 _REFUSAL: Final = msgspec.json.Decoder(messages.ErrorResponse, strict=False)
 
 
@@ -110,7 +109,7 @@ class Members:
         if member is self.current:
             self._index = (self._index + 1) % len(self._all)
 
-    async def request(
+    async def request[A](
         self,
         member: Member,
         path: str,
@@ -262,7 +261,7 @@ def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
     return sock
 
 
-def _decode(member: Member, path: str, status: int, data: bytearray, answer: type[A]) -> A:
+def _decode[A](member: Member, path: str, status: int, data: bytearray, answer: type[A]) -> A:
     if status == 200 and answer is bytes:
         return cast("A", bytes(data))
     try:

@@ -72,7 +72,7 @@ class OperationResponse(msgspec.Struct, frozen=True):
 
     response_range: Range | None = None
     response_delete_range: DeleteResponse | None = None
-    response_txn: "Txn | None" = None
+    response_txn: Txn | None = None
 
 
 class Txn(msgspec.Struct, frozen=True):

@@ -6,12 +6,10 @@ Invariant: nothing is written, and no result or rejection is returned, before et
 
 import contextvars
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from coordinator.store import commands, port
 from tiercast import errors
-
-R = TypeVar("R")
 
 REMEMBERED: Final = 4096  # keys; the one that was read first is forgotten first
 
@@ -52,7 +50,7 @@ class Premises:
         self._read = read
         self._items: dict[bytes, port.KeyValue] = {}
 
-    async def run(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+    async def run[R](self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
         """Implement `port.External.run_presuming`."""
         if (known := self._items.get(key)) is None:
             item = await self._refresh(key)
@@ -60,7 +58,7 @@ class Premises:
             premise = Premise(key, known, is_pending=True)
             try:
                 result = await _run_with(premise, act)
-            except (errors.NoQuorumError, errors.UnknownOutcomeError):
+            except errors.NoQuorumError, errors.UnknownOutcomeError:
                 raise  # they reveal nothing, and a write that may have been executed must not be repeated
             except errors.TiercastError:
                 if not premise.is_pending or (item := await self._refresh(key)) == known:
@@ -80,7 +78,7 @@ class Premises:
         return item
 
 
-async def _run_with(premise: Premise, act: Callable[[], Awaitable[R]]) -> R:
+async def _run_with[R](premise: Premise, act: Callable[[], Awaitable[R]]) -> R:
     previous = _CURRENT.set(premise)
     try:
         return await act()

@@ -68,14 +68,14 @@ class SharedWatches:
         await asyncio.wait(tasks)
         self._end()
 
-    def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> "SharedWatch":
+    def open(self, prefix: bytes, from_revision: int, *, exact: bool = False) -> SharedWatch:
         watch = SharedWatch(self, prefix, from_revision, exact=exact)
         self._watches.setdefault((prefix, exact), set()).add(watch)
         if not exact:
             self._lengths[len(prefix)] += 1
         return watch
 
-    def remove(self, watch: "SharedWatch") -> None:
+    def remove(self, watch: SharedWatch) -> None:
         target = watch.prefix, watch.exact
         self._watches[target].remove(watch)
         if not self._watches[target]:

@@ -6,7 +6,7 @@ restrict the member list too.
 """
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Final
 
 from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, gateway, keys, members, messages, transactions
@@ -14,8 +14,6 @@ from tiercast import errors
 
 LOCAL_S: Final = 1.0
 HIDDEN: Final = "etcd reports its size, log and leader only to users with the root role"
-
-A = TypeVar("A")
 
 
 async def read(
@@ -75,7 +73,7 @@ async def _first_responding_member(through: gateway.Gateway) -> members.Member:
     raise last
 
 
-async def _request_if_allowed(
+async def _request_if_allowed[A](
     through: gateway.Gateway, member: members.Member, path: str, request: messages.Message, answer: type[A]
 ) -> A | None:
     """Send a request to one member and return the response, or None if this user lacks the permission."""

@@ -15,7 +15,7 @@ import functools
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self
 
 import msgspec
 
@@ -47,8 +47,6 @@ from coordinator.store.backends.raft.disk import snapshot
 from tiercast import errors
 from tiercast.common import limits
 from tiercast_core import effects, names
-
-R = TypeVar("R")
 
 ID_BYTES: Final = 7  # random bytes of lease and session ids, which must fit etcd's signed integer
 # New lease IDs stay below this number, so that JSON parsers that use doubles, and older web roles, read them exactly.
@@ -140,7 +138,7 @@ class EtcdStore:
     def must_reopen(self) -> bool:
         return self.gateway.over is not None
 
-    async def reopen(self) -> "EtcdStore":
+    async def reopen(self) -> EtcdStore:
         """Close this store, and return a new one for the coordinator. Only the lock and the evidence carry over."""
         held, self._held = self._held, None
         store = EtcdStore(self._access, self._cluster, self.gateway.clock, self._random, create=self._create, held=held)
@@ -171,7 +169,7 @@ class EtcdStore:
             return premise.item
         return await self._reads.get(key, (await self.ensure_connected()).reader.get)
 
-    async def run_presuming(self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
+    async def run_presuming[R](self, key: bytes, act: Callable[[], Awaitable[R]]) -> R:
         return await self._premises.run(key, act)
 
     async def scan(
@@ -200,7 +198,7 @@ class EtcdStore:
         finally:
             self._marks.due = self._marks.due or _has_writes(txn)  # also if the outcome is unknown
 
-    async def _retry_on_level_change(self, act: Callable[[], Awaitable[R]]) -> R:
+    async def _retry_on_level_change[R](self, act: Callable[[], Awaitable[R]]) -> R:
         """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
         changed.
 

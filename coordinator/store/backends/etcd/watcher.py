@@ -50,7 +50,7 @@ class Owner(Protocol):
 
     async def ensure_connected(self) -> administration.StoreHandle: ...
 
-    def unregister_watch(self, watch: "EtcdWatch") -> None: ...
+    def unregister_watch(self, watch: EtcdWatch) -> None: ...
 
 
 class EtcdWatch:
@@ -208,7 +208,7 @@ class EtcdWatch:
         self._seen = opened.root.store_revision(changes[-1].kv.mod_revision)
         return port.Batch(self._seen, tuple(events))
 
-    async def _open_stream(self, opened: administration.StoreHandle) -> "_Stream":
+    async def _open_stream(self, opened: administration.StoreHandle) -> _Stream:
         """Open a watch stream to etcd. The method first does a quorum read, in order to detect an etcd cluster that
         has lost data.
         """
@@ -234,7 +234,7 @@ class EtcdWatch:
             async with asyncio.timeout(limit_s := through.timeout_s(POLL_INTERVAL_S)):
                 body = messages.encode({"create_request": request})
                 response = await through.members.send(member, messages.WATCH, body, headers, connect_s=limit_s)
-        except (TimeoutError, aiohttp.ClientError):
+        except TimeoutError, aiohttp.ClientError:
             through.members.mark_failed(member)
             raise
         return _Stream(response, member, through)

@@ -117,7 +117,7 @@ class GroupCalls:
             if self._session is session:
                 self._session = None
 
-    async def _open_session(self) -> "_Session":
+    async def _open_session(self) -> _Session:
         while self._session is None:
             result, _maybe_applied = await self._retry(commands.SessionOpen())
             if isinstance(result, mvcc.Rejected):
@@ -137,7 +137,7 @@ class GroupCalls:
         while True:
             try:
                 result = await self._forwarder.execute(data)
-            except (errors.NoQuorumError, pending.OverwrittenError):
+            except errors.NoQuorumError, pending.OverwrittenError:
                 pass
             except pending.OutcomeUnknownError:
                 maybe_applied = True

@@ -53,7 +53,7 @@ class Comparer:
                 case _:
                     self._member.enqueue_input(output)
 
-    async def _hash(self, captured: "asyncio.Future[mvcc.State | None]") -> None:
+    async def _hash(self, captured: asyncio.Future[mvcc.State | None]) -> None:
         digest = b""
         if (state := await captured) is not None:
             for digest in comparison.hash_in_steps(state):  # noqa: B007 only the last one is needed

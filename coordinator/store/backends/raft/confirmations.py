@@ -27,7 +27,7 @@ class Confirmations:
             on_confirmed(False)
             return None
 
-        def finish(index: "int | None") -> None:  # quoted, so that no request builds the union
+        def finish(index: int | None) -> None:  # quoted, so that no request builds the union
             self._waiting.remove(ticket)
             on_confirmed(index is not None and index <= self._machine.applied)
 

@@ -10,7 +10,7 @@ outcome is unknown.
 import asyncio
 import contextlib
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import (
@@ -38,8 +38,6 @@ runs next to the active coordinator, so making that member the Raft leader saves
 """
 _NO_SPACE: Final = "no_space"
 _NO_SPACE_HINT: Final = "free some disk space; the store will resume automatically"
-
-T = TypeVar("T")
 
 
 class Forwarder:
@@ -303,7 +301,7 @@ class _OriginTracker:
             self._count += 1
 
 
-def _resolve(waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, response: T) -> None:
+def _resolve[T](waiting: dict[int, tuple[str, asyncio.Future[T]]], sender: str, ticket: int, response: T) -> None:
     """Deliver the response `response` to the caller that sent request number `ticket`. The response is ignored if the
     request was not addressed to `sender`.
     """

@@ -87,7 +87,7 @@ class LevelUpgrader:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    def _spawn(self, act: "asyncio._CoroutineLike[None]") -> None:
+    def _spawn(self, act: asyncio._CoroutineLike[None]) -> None:
         task = asyncio.get_running_loop().create_task(act)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

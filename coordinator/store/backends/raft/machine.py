@@ -120,7 +120,7 @@ class StateMachine:
         self.pending.fail_up_to(end.index)
         self._complete_capture()
 
-    def capture_state(self, index: int) -> "asyncio.Future[mvcc.State | None]":
+    def capture_state(self, index: int) -> asyncio.Future[mvcc.State | None]:
         """Return a future for the state at exactly this log index. Its result is None if the member has passed that
         index or skips it with a snapshot. The future of an earlier call is abandoned.
         """

@@ -78,7 +78,7 @@ class _Batch(msgspec.Struct, eq=False):
     """Outputs that wait until the batch is durable, in order."""
     last: log.Position | None = None
     """The position of the batch's last entry."""
-    durable: "asyncio.Future[float] | None" = None
+    durable: asyncio.Future[float] | None = None
     before_sync: Sequence[messages.Output] = ()
     """Outputs that precede the batch's first `Persist`, and wait only for the outputs of the previous batch."""
 
@@ -398,7 +398,7 @@ class Member:
         except Exception as error:  # noqa: BLE001 whatever it was, this member must not go on
             self._fail(error)
 
-    async def _step(self, batch: "_Batch | None") -> "_Batch | None":
+    async def _step(self, batch: _Batch | None) -> _Batch | None:
         """Run one step of the member's main loop: wait until a batch is durable, and carry out the batch's outputs.
         Return the next batch if its disk write has already started, and None otherwise.
         """
@@ -454,7 +454,7 @@ class Member:
         is_due = now >= self.core.deadline or now >= self.machine.deadline or now >= self._notes.at
         return not is_due and not self.disk_space.needs_reservation(0, now)
 
-    async def _start_batch(self) -> "_Batch | None":
+    async def _start_batch(self) -> _Batch | None:
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
         the new batch, or None if there is nothing to do.
         """
@@ -497,7 +497,7 @@ class Member:
             batch.durable = self._write(persists, size_bytes)
         return batch
 
-    async def _wait_until_durable(self, durable: "asyncio.Future[float]", meanwhile: Sequence[messages.Output]) -> None:
+    async def _wait_until_durable(self, durable: asyncio.Future[float], meanwhile: Sequence[messages.Output]) -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
         if meanwhile:
             await self._perform_with_pauses(meanwhile)
@@ -556,7 +556,7 @@ class Member:
             await self._disk.run(lambda: self.disk_space.reserve(size_bytes, now))
         return [] if self.disk_space.full == self.core.full else [messages.DiskSpaceChanged(self.disk_space.full)]
 
-    def _write(self, persists: list[messages.Persist], size_bytes: int = 0) -> "asyncio.Future[float]":
+    def _write(self, persists: list[messages.Persist], size_bytes: int = 0) -> asyncio.Future[float]:
         """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
         when the data is durable, with the time that the disk has needed.
         """
@@ -618,7 +618,7 @@ class Member:
         if not self._closing:  # the main loop does not wait, because a sync may be ahead in the disk thread's queue
             self.compactor.start_reading(output).add_done_callback(functools.partial(self._send_chunks, output.to))
 
-    def _send_chunks(self, to: str, read: "asyncio.Future[list[messages.InstallSnapshot]]") -> None:
+    def _send_chunks(self, to: str, read: asyncio.Future[list[messages.InstallSnapshot]]) -> None:
         if (error := read.exception()) is not None:
             self._fail(error)
             return

@@ -37,7 +37,7 @@ _PEER_ERRORS = (errors.TiercastError, msgspec.MsgspecError)
 class Host(Protocol):
     """The callbacks of the transport that owns the connections. They must not block."""
 
-    def admit(self, connection: "IncomingConnection") -> bool:
+    def admit(self, connection: IncomingConnection) -> bool:
         """Register a new incoming connection, and return whether it is within the connection limit."""
         ...
 
@@ -53,7 +53,7 @@ class Host(Protocol):
 
     def on_frame(self, sender: str, frame: messages.Frame) -> None: ...
 
-    def on_closed(self, connection: "IncomingConnection", sender: str | None) -> None:
+    def on_closed(self, connection: IncomingConnection, sender: str | None) -> None:
         """Handle the closing of an incoming connection. `sender` is the peer's member id, or None if the peer had
         not identified itself yet.
         """

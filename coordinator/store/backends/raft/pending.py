@@ -26,8 +26,8 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
     """A command that is not in the log yet. The future `accepted` receives its log position."""
 
     data: bytes
-    accepted: "asyncio.Future[log.Position]"
-    result: "asyncio.Future[mvcc.Result]"
+    accepted: asyncio.Future[log.Position]
+    result: asyncio.Future[mvcc.Result]
 
     def reject(self, error: BaseException) -> None:
         """Report that the command has not entered the log."""
@@ -72,7 +72,7 @@ class _Waiter(msgspec.Struct, frozen=True):
     """
 
     term: int
-    result: "asyncio.Future[mvcc.Result] | Submission"
+    result: asyncio.Future[mvcc.Result] | Submission
 
     def fail(self, error: BaseException) -> None:
         if isinstance(self.result, Submission):
@@ -107,7 +107,7 @@ class PendingCalls:
         self._barriers[self._tickets] = on_ready
         return self._tickets
 
-    def add_read_barrier(self) -> tuple[int, "asyncio.Future[int]"]:
+    def add_read_barrier(self) -> tuple[int, asyncio.Future[int]]:
         """Like `add_reader`, but also return a future for the index, which fails with `NoQuorumError` instead."""
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
@@ -164,7 +164,7 @@ class PendingCalls:
         elif isinstance(waiting.result, asyncio.Future) and not waiting.result.done():
             waiting.result.set_result(result)
 
-    def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
+    def result_at(self, position: log.Position, applied: int) -> asyncio.Future[mvcc.Result]:
         """Return a future for the result of a command that was forwarded to the leader. `position` is where the
         leader put the command in the log, and `applied` is the last index that this member has applied.
         """
@@ -203,14 +203,14 @@ class PendingCalls:
         for ticket in tuple(self._barriers):
             self.end_read_barrier(ticket, None)
 
-    def _wait_at(self, position: log.Position, future: "asyncio.Future[mvcc.Result] | Submission") -> None:
+    def _wait_at(self, position: log.Position, future: asyncio.Future[mvcc.Result] | Submission) -> None:
         before = self._waiting.get(position.index)
         if before is not None:
             before.fail(OutcomeUnknownError())
         self._waiting[position.index] = _Waiter(position.term, future)
 
 
-def fail_future(future: "asyncio.Future[Any]", error: BaseException) -> None:
+def fail_future(future: asyncio.Future[Any], error: BaseException) -> None:
     """Set an exception on a future unless it is already done."""
     if not future.done():
         future.set_exception(error)

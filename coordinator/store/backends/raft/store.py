@@ -123,11 +123,11 @@ class RaftStore:
         """Return whether this member has an open connection to every other member."""
         return self._links is None or self._links[0].reaches_all_members
 
-    def inherit_history(self, sealed: "RaftStore") -> None:
+    def inherit_history(self, sealed: RaftStore) -> None:
         """Take over the recent changes of the sealed group from whose final state this group has started, so that
         watches continue without a reset.
         """
-        self._replica.hub.history.prepend(sealed._replica.hub.history)  # noqa: SLF001 the same class
+        self._replica.hub.history.prepend(sealed._replica.hub.history)
 
     def restart_lease_timers(self) -> None:
         self._member.machine.restart_lease_timers()

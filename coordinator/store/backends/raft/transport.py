@@ -252,12 +252,12 @@ class Transport:
 
     # Sending.
 
-    async def _dial(self, other: str, outgoing: "SendQueue") -> None:
+    async def _dial(self, other: str, outgoing: SendQueue) -> None:
         for attempt in itertools.count():
             try:
                 addresses = self._possible_addresses(other)
                 await self._run_connection(other, outgoing, addresses[attempt % len(addresses)])
-            except (OSError, errors.TiercastError, TimeoutError):
+            except OSError, errors.TiercastError, TimeoutError:
                 pass  # offline, or another identity: both may change, so try again
             except Exception as error:  # noqa: BLE001 otherwise this member would never connect again
                 connection_errors.report(connection_errors.Listener.RAFT, error)
@@ -269,7 +269,7 @@ class Transport:
                     self._events.on_disconnected(other)
             await asyncio.sleep(self._random.uniform(BACKOFF_MIN_S, BACKOFF_MAX_S))
 
-    async def _run_connection(self, other: str, outgoing: "SendQueue", address: tuple[str, int]) -> None:
+    async def _run_connection(self, other: str, outgoing: SendQueue, address: tuple[str, int]) -> None:
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
             if self._group.connect is not None and dns_names.is_name(address[0]):
                 connected = await self._group.connect(*address)
@@ -294,7 +294,7 @@ class Transport:
             writer.transport.abort()
 
     async def _verify_member(
-        self, other: str, outgoing: "SendQueue", connected: socket.socket
+        self, other: str, outgoing: SendQueue, connected: socket.socket
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         context = self._group.client_context()
         reader, writer = await asyncio.open_connection(sock=connected, ssl=context, server_hostname="")

@@ -75,7 +75,7 @@ class Following:
                     return found[0]
                 await asyncio.sleep(0.005)
 
-    async def expect_unknown_outcome(self, waiting: "asyncio.Future[mvcc.Result]") -> None:
+    async def expect_unknown_outcome(self, waiting: asyncio.Future[mvcc.Result]) -> None:
         """Wait until the caller gets an unknown outcome, while heartbeats keep the leader unchanged."""
         async with asyncio.timeout(50):
             while not waiting.done():

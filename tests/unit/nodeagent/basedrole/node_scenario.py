@@ -55,7 +55,7 @@ class Node:
         assert self.ack is not None
         return self.ack.version.revision, self.ack.level.label, str(self.ack.outcome), self.ack.code
 
-    def running(self, revision: int = 1, **params: Any) -> "Node":
+    def running(self, revision: int = 1, **params: Any) -> Node:
         self.feed(
             configured(revision, wanted(**params)),
             events.RoleStarted(ONE),

@@ -101,7 +101,7 @@ async def rejection(request):
 def is_running(pid):
     try:
         return ") Z " not in pathlib.Path(f"/proc/{int(pid)}/stat").read_text(encoding="utf-8")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -22,7 +22,7 @@ OLD, NEW = "10.0.0.1", "10.0.0.2"
 
 
 class Listener:
-    def __init__(self, world: "World", address: str) -> None:
+    def __init__(self, world: World, address: str) -> None:
         self._world, self._address = world, address
 
     async def close(self, reason: str) -> None:

@@ -42,7 +42,7 @@ class Shop(pydantic.BaseModel, extra="forbid"):
 
 class Node(msgspec.Struct):
     weight: int = 0
-    child: "Node | None" = None
+    child: Node | None = None
 
 
 SCHEMA = Shop.model_json_schema()

@@ -13,6 +13,7 @@ import sys
 import tarfile
 import zipfile
 import zlib
+from compression import zstd
 
 import pytest
 
@@ -20,7 +21,6 @@ from tests.support import artifact_trees
 from tiercast import errors
 from tiercast.common import limits
 from tiercast_core.artifacts import archives, byte_code, content, manifest, sources
-from tiercast_core.support import zstd
 
 FILES = {
     "bin/run": (b"#!/bin/sh\n", 0o755),

@@ -8,6 +8,7 @@ import random
 import sys
 import tracemalloc
 from collections.abc import Sequence
+from compression import zstd
 
 import pytest
 from hypothesis import given
@@ -19,7 +20,6 @@ from tiercast_core import names
 from tiercast_core.hop import ledger
 from tiercast_core.propagation.protocol import objects
 from tiercast_core.propagation.transfer import encoding
-from tiercast_core.support import zstd
 from tiercast_core.trust import signing
 
 SIGNER = signing.Signer(names.ClusterId("c1"), b"\1" * 32)

@@ -2,6 +2,7 @@
 
 import asyncio  # noqa: TID251 the loops under test are asyncio's
 import operator
+import os
 import platform
 import socket
 import subprocess
@@ -39,7 +40,8 @@ print(before, faults())
 def test_buffers_for_records_of_tls_are_reused() -> None:
     """Otherwise each of them is requested from the kernel, which returns fresh pages."""
     command = [sys.executable, "-c", _COUNTED]
-    counted = subprocess.run(command, check=True, capture_output=True, text=True)
+    initial = os.environ | {"MALLOC_MMAP_THRESHOLD_": "131072"}  # glibc's default, which an import may happen to raise
+    counted = subprocess.run(command, check=True, capture_output=True, text=True, env=initial)
     before, after = map(int, counted.stdout.split())
     assert before >= 1000
     assert after < 100

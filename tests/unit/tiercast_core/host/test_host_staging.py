@@ -68,7 +68,7 @@ def test_a_mount_point_with_lost_and_found_is_filled(mounted: pathlib.Path) -> N
 @pytest.mark.root
 def test_what_fails_in_a_mount_point_leaves_it_as_it_was(mounted: pathlib.Path) -> None:
     with pytest.raises(ValueError, match="not a valid file name"), staging.stage_files(mounted) as stage:
-        list(map(stage.write, ("identity/server.pem", "../out"), (b"a", b"b")))
+        list(map(stage.write, ("identity/server.pem", "../out"), (b"a", b"b"), strict=False))
     assert [one.name for one in mounted.iterdir()] == ["lost+found"]
 
 

@@ -19,6 +19,8 @@ def to_json(texts, secret_names=()):
     ("text", "expected"),
     [
         *((text, text) for text in ("5", "-1.5", "true", "null", "{}", '["a", 1.10, 123456789012345678901234567890]')),
+        *((text, text) for text in ("[" * 64 + "]" * 64, json.dumps(['"' + "[" * 65, *[[]] * 65]))),
+        *((text, json.dumps(text)) for text in ('{"a":' + "[" * 64 + "]" * 64 + "}", "[" * 60_000 + "]" * 60_000)),
         ("False", "false"),
         ("~", "null"),
         *((text, json.dumps(text)) for text in ("1.10", "007", "9007199254740993", "1e400", "NaN", "", "[a", '"a"')),

@@ -10,14 +10,11 @@ Invariants:
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import log, messages
 from coordinator.store.backends.raft.disk import recovery, snapshot, transfer
 from tiercast_core.support import disk_thread, syscalls
-
-T = TypeVar("T")
 
 
 class Compactor:
@@ -59,7 +56,7 @@ class Compactor:
         async with self._lock:
             await asyncio.to_thread(snapshot.save_for_downgrade, self._opened.directory, level, header, state)
 
-    async def run_exclusive(self, act: Callable[[], T]) -> T:
+    async def run_exclusive[T](self, act: Callable[[], T]) -> T:
         """Run `act` in a thread, and prevent snapshot operations from changing the member's files until `act`
         returns.
         """
@@ -70,7 +67,7 @@ class Compactor:
         """Return the snapshot chunk to send, or None if there is no snapshot."""
         return await self._disk.run(lambda: self._outgoing.read_chunk(request))
 
-    def start_reading(self, request: messages.SendChunk) -> "asyncio.Future[list[messages.InstallSnapshot]]":
+    def start_reading(self, request: messages.SendChunk) -> asyncio.Future[list[messages.InstallSnapshot]]:
         """Start reading the snapshot chunks to send, and return a future for them."""
         self.recipients.add(request.to)
         return self._disk.submit(lambda: self._outgoing.read_chunks(request))
