@@ -33,7 +33,7 @@ class Description(msgspec.Struct, frozen=True):
     store_level: int
     """The highest feature level of a store that the release can open."""
     platforms: tuple[str, ...]
-    """The architectures and versions of Python, such as `x86_64-3.11`."""
+    """The architectures and versions of Python, such as `x86_64-3.15`."""
     files: tuple[
         tuple[str, Annotated[int, msgspec.Meta(ge=0)], Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]],
         ...,
