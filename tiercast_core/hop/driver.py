@@ -11,7 +11,7 @@ handled after those outputs.
 import asyncio
 import typing
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Protocol
 
 import msgspec
@@ -467,7 +467,7 @@ class Driver:
 
     # --- closing --------------------------------------------------------------------------------------------------
 
-    def _spawn(self, coroutine: asyncio._CoroutineLike[None]) -> None:
+    def _spawn(self, coroutine: Coroutine[object, object, None]) -> None:
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -123,15 +123,17 @@ def _normalize_value(name: str, value: object, field: Any) -> object:
 
 
 def _normalize_bytes(name: str, value: object) -> str:
-    """Return a value as base64. etcd also accepts an array of bytes, and the line breaks that many encoders insert.
-    The padding is required, because a key that was never encoded, such as `app/leader`, would often pass without it.
+    """Return a value as URL-safe base64, which is what the protobuf library decodes.
+
+    etcd also accepts an array of bytes, and the line breaks that many encoders insert. The padding is required,
+    because a key that was never encoded, such as `app/leader`, would often pass without it.
     """
     with contextlib.suppress(TypeError, ValueError):
         if isinstance(value, list):
-            return base64.b64encode(bytes(value)).decode()
+            return base64.urlsafe_b64encode(bytes(value)).decode()
         if isinstance(value, str):
             base64.b64decode(text := value.replace("\n", "").replace("\r", ""), validate=True)
-            return text
+            return text.replace("+", "-").replace("/", "_")
     raise UnreadableError(f"the field {name} is not base64 with padding")
 
 

@@ -34,7 +34,7 @@ def local_client(tmp_path):
 
 def test_importing_the_client_changes_nothing_in_the_interpreter():
     output("""if True:
-        import builtins, sys, msgspec
+        import builtins, sys, traceback, msgspec  # traceback loads a module that `stdlib_module_names` lacks
         def state(): return list(sys.meta_path), list(sys.path_hooks), list(sys.path), dict(vars(builtins))
         before, modules = state(), dict(sys.modules)
         import tiercast

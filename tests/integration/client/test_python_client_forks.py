@@ -32,12 +32,13 @@ def check_open(descriptors):
     for descriptor in descriptors:
         assert os.path.samestat(os.fstat(descriptor), os.stat(os.devnull))
 """
+FORK_WITH_THREADS = "ignore:This process:DeprecationWarning"
 FORKS = {"fork": "os.fork()", "fork without hooks": "ctypes.PyDLL(None).fork()"}
 
 
 async def run_program(program, settings=None, prelude=""):
     client = f"client = tiercast.Client(**{settings})\n" if settings else ""
-    command = [sys.executable, "-c", prelude + HELPERS + client + textwrap.dedent(program)]
+    command = [sys.executable, "-W", FORK_WITH_THREADS, "-c", prelude + HELPERS + client + textwrap.dedent(program)]
     with anyio.fail_after(scripted_server.WITHIN_S):
         result = await anyio.run_process(command, check=False)
     assert (result.returncode, result.stderr.decode()) == (0, "")

@@ -11,7 +11,7 @@ its snapshot when it applies the upgrade command.
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import machine
@@ -87,7 +87,7 @@ class LevelUpgrader:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    def _spawn(self, act: asyncio._CoroutineLike[None]) -> None:
+    def _spawn(self, act: Coroutine[object, object, None]) -> None:
         task = asyncio.get_running_loop().create_task(act)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
