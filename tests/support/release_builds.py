@@ -58,10 +58,10 @@ def with_python(directory):
 
 def released(release, python=PYTHON):
     """Return the archive that the source of a release builds for an interpreter, without the packages in `LEFT_OUT`.
-    It is built only once.
+    If `python` is None, the archive carries the Python that the release pinned. It is built only once.
     """
-    version = pathlib.Path(python).resolve().name.removeprefix("python")
-    path = CHECKOUT / "build" / "releases" / version / f"tiercast-{release.version}.tar.zst"
+    version = pathlib.Path(python).resolve().name.removeprefix("python") if python else ""
+    path = CHECKOUT / "build" / "releases" / (version or "own") / f"tiercast-{release.version}.tar.zst"
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=path.parent) as name:
@@ -101,6 +101,7 @@ class Builder:
 
 if __name__ == "__main__":
     wheels.fetch(CHECKOUT, WHEELS, [pinned()[1], PLATFORM])
-    released(releases.PREVIOUS, "/usr/bin/python3")
+    for python in ("/usr/bin/python3", None):
+        released(releases.PREVIOUS, python)
     for one in (releases.PREVIOUS, TOO_OLD):
         released(one)

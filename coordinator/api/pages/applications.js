@@ -38,8 +38,9 @@ function siteTile(site, common) {
   const isOffline = !site.online && site.state !== "not_installed";
   const state = [site.state.replace("_", " "), isPinned(site) && "pinned", isOffline && "offline"].filter(Boolean).join(", ");
   const versions = runningText(site, common);
-  return h("li", { class: isPinned(site) && "pinned" }, h("a", { class: tone, href: `#/site/${encodeURIComponent(site.site)}`, title: state, "aria-label": `${site.site}: ${versions} ${state}` },
-    h("strong", {}, site.site), isPinned(site) && h("em", { class: "pin" }, "pinned"), isOffline && h("small", {}, "last reported"), h("span", {}, `${shape} ${versions}`)));
+  return h("li", { class: isPinned(site) && "pinned" }, h("a", { class: tone, href: `#/site/${encodeURIComponent(site.site)}`, title: state },
+    h("strong", {}, site.site), isPinned(site) && h("em", { class: "pin" }, "pinned"), isOffline && h("small", {}, "last reported"),
+    h("span", {}, h("span", { "aria-hidden": "true" }, `${shape} `), versions), h("span", { class: "unseen" }, state)));
 }
 
 // In a very large chain, the sites that need attention take precedence. A tile omits the artifacts that all sites run.

@@ -13,7 +13,7 @@ import pytest
 
 from bench.demo import addresses, cluster
 from tests.released import releases
-from tests.support import conditions, release_builds, steady_client, store_network, store_page
+from tests.support import conditions, installation, release_builds, steady_client, store_network, store_page
 from tiercast_core import program
 
 pytestmark = [
@@ -224,12 +224,11 @@ def test_a_superseding_restore_stops_the_working_coordinators(machines):
 
 
 @pytest.fixture(scope="module")
-def archives(tmp_path_factory):
-    """The archives of the previous release and of the checkout."""
+def archives():
+    """The archives of the previous release and of the checkout, each with its own Python."""
     if not release_builds.has_wheels():
         pytest.skip("needs `python -m tests.support.release_builds`")
-    builder = release_builds.Builder(tmp_path_factory.mktemp("release"))
-    return release_builds.released(releases.PREVIOUS), builder.build(program.VERSION)
+    return release_builds.released(releases.PREVIOUS, None), installation.archive()
 
 
 def _form_from_archive(machines, archive):
