@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
-RELEASES: Final = {13: "0.12.0", 14: "0.13.0"}
+RELEASES: Final = {14: "0.13.0", 15: "0.14.0"}
 """The first release that supports each protocol version."""
 
 
@@ -76,12 +76,7 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
     return Feature(since, "behaviour", description, readers)
 
 
-DEFAULT_USER: Final = behaviour(14, "a server's default user", AffectedComponents.WORKER)
-
-IN_DOCUMENTS: Final[tuple[Feature, ...]] = (
-    *parameters(14, "process", "settings_keep_names"),
-    *parameters(14, "job", "settings_keep_names"),  # a job rejects it, but its type inherits the field
-)
+IN_DOCUMENTS: Final[tuple[Feature, ...]] = ()
 """The rows of `keys` and `parameters`."""
 
 IN_SOURCES: Final[tuple[Feature, ...]] = ()

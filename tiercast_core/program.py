@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.13.0"
+VERSION: Final = "0.14.0"
 VERSION_CHARACTERS: Final = 32
 """The maximum length of the version string that a peer reports."""
 

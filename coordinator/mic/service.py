@@ -22,7 +22,6 @@ from coordinator.keys import history as key_history
 from coordinator.keys import lease_upkeep
 from coordinator.mic import dispatch
 from coordinator.mic.monitoring import rollout_trace
-from coordinator.mic.old_data import modes
 from coordinator.programs import active_roles, followers
 from coordinator.programs.jobs import collector
 from coordinator.programs.remote import sessions as remote_sessions
@@ -139,7 +138,6 @@ CONTROLLERS = (
     controllers.Controller("newer sites", newer_sites.reconcile),
     controllers.Controller("interim revisions", interim_revisions.reconcile),
     controllers.Controller("outdated workers", worker_refresh.reconcile),
-    controllers.Controller("old modes", modes.reconcile),
     controllers.Controller("lost memberships", memberships.reconcile),
     controllers.Controller("losses", losses.find),
     controllers.Controller("lost artifacts", losses.fetch_artifacts),

@@ -66,7 +66,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Local
         await _record_high_water_mark(memory.mark, stored_state.content, leader)
         ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
         _check_signing_key_trusted(ctx)
-        await modes.end(ctx, publish=False)  # a new leader publishes when it starts to serve
+        await modes.end(ctx)
         await login_attempts.load(ctx)
         await lease_upkeep.load_clock(ctx)
         await migrations.adopt_older_changes(ctx)

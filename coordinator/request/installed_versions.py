@@ -24,8 +24,7 @@ def outdated_servers(ctx: context.RequestContext) -> dict[names.ServerName, vers
         }
         if behind or agent < messages.PROTOCOL:
             is_connected = bool(facts.links) or item.name in workers
-            default_user = facts.ack.default_user if facts.ack else ""
-            result[item.name] = versions.InstalledVersions(agent, behind, is_connected, default_user)
+            result[item.name] = versions.InstalledVersions(agent, behind, is_connected)
     return result
 
 

@@ -35,7 +35,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shop
-          image: registry.example/tiercast:0.13.0   # your own image needs only the package tiercast-client
+          image: registry.example/tiercast:0.14.0   # your own image needs only the package tiercast-client
           command:
             - python3
             - -uc

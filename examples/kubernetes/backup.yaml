@@ -45,7 +45,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example/tiercast:0.13.0
+              image: registry.example/tiercast:0.14.0
               command:
                 - sh
                 - -ec

@@ -23,7 +23,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: fetch
-      image: registry.example/tiercast:0.13.0
+      image: registry.example/tiercast:0.14.0
       command: [sleep, "3600"]
       resources:
         requests: {cpu: 100m, memory: 256Mi}

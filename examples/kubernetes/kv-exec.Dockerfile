@@ -17,8 +17,8 @@
 # Change the check below to suit your program and image. The cache in /dev/shm outlasts the container, but not its pod.
 ARG APP=debian:13-slim
 FROM python:3.15-slim AS installer
-COPY tiercast-0.13.0.tar.zst /
-RUN python3 /tiercast-0.13.0.tar.zst
+COPY tiercast-0.14.0.tar.zst /
+RUN python3 /tiercast-0.14.0.tar.zst
 
 FROM ${APP}
 COPY --from=installer /opt/tiercast /opt/tiercast

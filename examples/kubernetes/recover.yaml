@@ -26,7 +26,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: recover
-      image: registry.example/tiercast:0.13.0
+      image: registry.example/tiercast:0.14.0
       args: [tiercast, store, recover, --yes]
       resources:
         requests: {cpu: 250m, memory: 1536Mi}

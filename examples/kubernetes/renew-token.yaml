@@ -42,7 +42,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: renew
-              image: registry.example/tiercast:0.13.0
+              image: registry.example/tiercast:0.14.0
               command:
                 - sh
                 - -ec

@@ -52,7 +52,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: restore
-      image: registry.example/tiercast:0.13.0
+      image: registry.example/tiercast:0.14.0
       command:
         - sh
         - -ec

@@ -74,7 +74,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: tiercast}
       containers:
         - name: tiercast
-          image: registry.example/tiercast:0.13.0
+          image: registry.example/tiercast:0.14.0
           env:
             - name: NAMESPACE
               valueFrom:

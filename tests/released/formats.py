@@ -60,6 +60,7 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             line not in now
             and not (known.name in WITH_REMOVED_FIELDS and _field_name(line) in upgrade_notes.REMOVED_FIELDS)
             and upgrade_notes.CHANGED_DEFAULTS.get(line) not in now
+            and not any(_wider(one, line.replace(*upgrade_notes.LONGER_READINESS)) for one in now)
             and not line.endswith(type_lines.STRICT)
             and not any(_wider(one, line) for one in now)
             and not _is_member_of_union(line, now)

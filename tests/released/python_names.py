@@ -10,13 +10,13 @@ import pathlib
 import subprocess
 import tempfile
 
-from tests.released import releases, signatures, upgrade_notes
+from tests.released import releases, signatures
 from tests.support import released_program
 
 PUBLIC_MODULES = ("tiercast", "tiercast.aio", "tiercast.testing", "coordinator.role", "nodeagent.testing")
 WITH_PRIVATE_CONSTRUCTOR = ("tiercast:Settings",)
 """Exported classes whose instances a program only receives."""
-CHANGED = {"coordinator.role:RoleType": "newer="}
+CHANGED: dict[str, str] = {}
 """The parameters that were removed on purpose, together with their attributes. CHANGELOG.md has the upgrade steps."""
 
 
@@ -32,8 +32,7 @@ def find(place: str, default: object = None) -> object:
 def documented() -> list[str]:
     """Return the lines `module:name(parameters)` of everything that the previous release has documented."""
     text = (releases.PREVIOUS.folder / "documented.txt").read_text(encoding="utf-8")
-    lines = releases.with_current_modules(text).splitlines()
-    return [line for line in lines if line.rpartition(".")[2] not in upgrade_notes.REMOVED_FIELDS]
+    return text.splitlines()
 
 
 def is_kept(line: str) -> bool:

@@ -43,20 +43,7 @@ V0_9 = Release("0.9.0", "923036f6")
 V0_10 = Release("0.10.0", "7179ef11")
 V0_11 = Release("0.11.0", "94ae21e7")
 V0_12 = Release("0.12.0", "e35a91b0")
-ALL = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12)
+V0_13 = Release("0.13.0", "e07d6b62")
+ALL = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12, V0_13)
 PREVIOUS = ALL[-1]
 """The release whose documented commands, routes and Python names must keep working."""
-
-MOVED = {
-    "coordinator.config.": "tiercast_core.document.",
-    "coordinator.effects": "tiercast_core.effects",
-    "coordinator.names": "tiercast_core.names",
-}
-"""The modules of the previous release that define classes which programs receive, but never import."""
-
-
-def with_current_modules(text: str, moved: dict[str, str] = MOVED) -> str:
-    """Replace the names of the moved modules in the text of a record."""
-    for former, current in moved.items():
-        text = text.replace(former, current)
-    return text

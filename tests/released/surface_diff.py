@@ -1,11 +1,10 @@
 """Which removals and changes of a program's surface break its callers. Both surfaces are as `surface` writes them."""
 
-import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from tests.released import releases, upgrade_notes
+from tests.released import upgrade_notes
 
 IMPLEMENTED = {"Role"}
 """Classes of the contract that callers implement: a new method is missing there."""
@@ -13,22 +12,7 @@ CONSTRUCTED = {
     "Report", "AppliedHot", "RestartNeeded", "Refused", "RoleRefusedError", "RoleType", "Params", "Command",
 }  # fmt: skip
 """Classes that callers construct: the order of fields stays, and new fields have a default."""
-ON_PURPOSE = {
-    "document IcParams.etcd_scopes: the default is True (was False)",
-    *(f"document {kind}Params.settings_turns: the default is None (was False)" for kind in ("Job", "Process")),
-    *(f"document {kind}Params.start_timeout: the default is None (was '5m')" for kind in ("Job", "Process")),
-    "tiercast kv drop-history: requires 1 arguments (was 0)",
-    "tiercast compat: the command is removed",
-    "tiercast store rejoin: takes 0 arguments (was 1)",
-    "POST /api/admin/v1/cfg/compatibility is removed",
-    "environment variable TIERCAST_COMPAT is removed",
-    *(
-        f"tiercast rollout {name}: --any-kind is removed"
-        for name in ("show", "pause", "resume", "retry", "skip", "abort")
-    ),
-    "tiercast_core.role.RoleType: the field newer is removed",
-    "tiercast_core.role.RoleType: the order of its fields is another",
-}
+ON_PURPOSE: set[str] = set()
 """The differences from the previous release for which CHANGELOG.md has an upgrade step."""
 _REMOVED_FIELD = re.compile(rf"(the field |\.)({'|'.join(upgrade_notes.REMOVED_FIELDS)})(\[\])? is removed$")
 Surface = Mapping[str, Any]
@@ -46,8 +30,8 @@ def _differences(old: Surface, new: Surface) -> Iterator[str]:
     for what in ("codes", "of_errors"):
         yield from _table(old["exits"][what], new["exits"][what], f"exit {what}")
     yield from _table(old["http"], new["http"], "HTTP status of")
-    contract = _with_current_modules(new["contract"])
-    for module, members in _with_current_modules(old["contract"]).items():
+    contract = new["contract"]
+    for module, members in old["contract"].items():
         for name, one in members.items():
             yield from _contract(name, one, contract.get(module, {}).get(name), f"{module}.{name}")
     for group, names in old["entry_points"].items():
@@ -262,12 +246,6 @@ def _followed(whole: Surface, schema: Surface) -> Surface:
 
 
 # --- the contract of roles --------------------------------------------------------------------------------------------
-
-
-def _with_current_modules(contract: Surface) -> Surface:
-    """`coordinator.role` only exports its names, which `python_names` checks."""
-    moved = releases.MOVED | {"coordinator.role": "tiercast_core.role"}
-    return json.loads(releases.with_current_modules(json.dumps(contract), moved))
 
 
 def _contract(name: str, one: Surface, other: Surface | None, where: str) -> Iterator[str]:

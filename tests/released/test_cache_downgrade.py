@@ -23,7 +23,6 @@ def run_release(tmp_path_factory):
     assert subprocess.check_output(origin, text=True).startswith(str(place))
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     source = pathlib.Path(cache_writer.__file__).read_text(encoding="utf-8")
-    source = source.replace("from tiercast_core", "from coordinator")  # the package of these modules in 0.12.0
     with subprocess.Popen([python, "-I", "-c", source], text=True, **pipes) as process:
 
         def run(directory, *revisions):

@@ -28,6 +28,7 @@ IN_FIRST_TIER = {
     "owned",
     "sites",
     "shared",
+    "fallback",
 }
 """One stored system of each earlier release. The one of 0.1.0 is `surface.FIXTURE`, which has a test of its own."""
 

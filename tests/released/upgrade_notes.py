@@ -16,24 +16,7 @@ class Correction(NamedTuple):
     """The words of CHANGELOG.md that name the change."""
 
 
-_PLANNED, _APPLIED = ("json", "forecast"), ("json", "applied", "forecast")
-_PLANS = ("plan base.json -o json", "POST /api/admin/v1/cfg/plan")
-_STARTS = (
-    "apply base.json --dry-run -o json",
-    "apply base.json -y -o json",
-    "apply programs.json -y -m programs -o json",
-)
-_RESTARTS = ("apply change.plan -y -o json", "rollback --dry-run -o json", "rollback -y -o json")
-_UNDO = "failed: rollback -y -o json"
-_KEEP_ONE = {"name": "keep", "value": "1"}
-_TURNS = "Replicas restart in turn for every change, including `secret put` and `rollback`."
-CORRECTIONS: tuple[Correction, ...] = (
-    *(Correction(step, (*_PLANNED, "policy", 3), _KEEP_ONE, _TURNS) for step in _PLANS),
-    *(Correction(step, (*_APPLIED, "policy", 3), _KEEP_ONE, _TURNS) for step in (*_STARTS, *_RESTARTS)),
-    *(Correction(step, (*_APPLIED, "restarts", 0), {"interrupted": ["<present>"]}, _TURNS) for step in _RESTARTS),
-    Correction(_UNDO, (*_APPLIED, "policy", 3), _KEEP_ONE | {"origin": "kind"}, _TURNS),
-    Correction(_UNDO, (*_APPLIED, "restarts", 0), {"keep": 1, "interrupted": ["b"]}, _TURNS),
-)
+CORRECTIONS: tuple[Correction, ...] = ()
 REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5", "outdated_servers")
 """The fields that responses no longer have. None of them was stored."""
 _DURATION = r"str (pattern ^(?:[0-9]{1,9}(?:\.[0-9]{1,6})?(?:ms|s|m|h|d))+$(?!\n))"
@@ -48,6 +31,8 @@ CHANGED_DEFAULTS = {
     ".stage_s: float, default 30.0": ".stage_s: float, left out where unset",
 }
 """The lines of released formats whose unsafe default has changed, with their successors."""
+LONGER_READINESS = ('"after":"1s"', '"after":"10s"')
+"""The same for a part of the default probe."""
 REMOVED_FORMATS = (
     "request cfg.compatibility",
     "answer cfg.compatibility",

@@ -2,7 +2,7 @@
 
 import msgspec
 
-PREVIOUS_RELEASE = "0.12.0"
+PREVIOUS_RELEASE = "0.13.0"
 """The only release to which a system can go back."""
 
 

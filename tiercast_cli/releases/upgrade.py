@@ -212,7 +212,7 @@ def rollback(**given: Any) -> int:  # noqa: ANN401 as above
     return rollout.abort(console, client, current.revision, choice.form)
 
 
-@upgrade.command(epilog=options.examples("tiercast upgrade upload tiercast-0.13.0.tar.zst"))
+@upgrade.command(epilog=options.examples("tiercast upgrade upload tiercast-0.14.0.tar.zst"))
 @click.argument("path", metavar="FILE", type=click.Path(path_type=pathlib.Path, readable=False))
 @options.system
 @printing.output_option("table", "json", "yaml")

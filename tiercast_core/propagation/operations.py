@@ -159,9 +159,6 @@ EXEC_CONNECT = Operation("exec-connect", exec_orders.ConnectToLocalPort, _Empty,
 EXEC_WRITE = Operation(
     "exec-write", exec_orders.Write, exec_messages.InputStatus, _PARENT, signed="exec-write", binary=True
 )
-# Only a coordinator of 0.12.0 sends these two, during an upgrade.
-EXEC_RUN = Operation("exec-run", exec_orders.RunCommand, _Empty, _PARENT, signed="exec-run")
-EXEC_PUT_PRIVATE = Operation("exec-put-private", exec_orders.Put, _Empty, _PARENT, signed="exec-put-private")
 
 # From the coordinator to a site relay
 HOLDINGS = Operation("holdings", _Empty, holdings.RelayInventory, _PARENT, HandlingComponent.RELAY, binary=True)
@@ -171,9 +168,7 @@ READ_ARTIFACT = Operation(
 INTERIM = Operation("interim", interim.Delivery, _Empty, _PARENT, HandlingComponent.RELAY, binary=True)
 
 # From the coordinator to a web role, which has no other parent
-WS_REDIRECT = Operation(
-    "ws.redirect", api_clients.Redirect, api_clients.Remaining, _PARENT, HandlingComponent.WEB_ROLE, since=14
-)
+WS_REDIRECT = Operation("ws.redirect", api_clients.Redirect, api_clients.Remaining, _PARENT, HandlingComponent.WEB_ROLE)
 
 # From a local command to the server agent
 STOP = Operation("stop", _Empty, _Empty, _LOCAL)
@@ -208,7 +203,7 @@ LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (SenderKind.PEER, *_UPWARD)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, _COORDINATOR)
 SECRET = Operation(requests.SECRET, bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
 SITE_REVISION = Operation("servers.revision", bytes, bytes, (SenderKind.PEER, *_UPWARD), _COORDINATOR)
-SETTINGS_FAILED = Operation("settings.failed", _Empty, _Empty, (SenderKind.RELAY_CHILD,), _COORDINATOR, since=14)
+SETTINGS_FAILED = Operation("settings.failed", _Empty, _Empty, (SenderKind.RELAY_CHILD,), _COORDINATOR)
 KV_WRITE = Operation(
     "kv.write",
     key_messages.Write,

@@ -14,7 +14,7 @@ from tiercast import errors
 from tiercast.api import compatibility
 from tiercast.common import wording
 from tiercast_core import features, names
-from tiercast_core.document import changed_behaviour, expansion, references, release_labels
+from tiercast_core.document import expansion, release_labels
 from tiercast_core.document.rules import versions
 from tiercast_core.propagation import convergence
 
@@ -33,7 +33,6 @@ async def find_obstacles(
     obstacles = [
         *_unfinished_work_obstacles(ctx),
         *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)],
-        *lost_restrictions(ctx, request.release),
     ]
     warnings = []
     if revision := await _newest_uncompilable_revision(ctx, protocol):
@@ -64,29 +63,6 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
-
-
-def lost_restrictions(ctx: context.RequestContext, version: str) -> Iterator[Obstacle]:
-    """Yield the restrictions that rely on a default, and that `version` would therefore lift."""
-    if not changed_behaviour.is_earlier_release(version):
-        return
-    expanded, view = ctx.state.expanded, ctx.convergence
-    acks = {entry.name: ack for server, entry in view.targets.items() if (ack := view.facts[server].ack)}
-    earlier = {server for server, ack in acks.items() if ack.max_protocol == min(features.RELEASES)}
-    roles = [one for one in (*expanded.roles.values(), *expanded.seconds) if one.enabled and one.server not in earlier]
-    by_user: dict[str, set[names.RoleName]] = {}
-    for one in roles:
-        if one.type in references.PROGRAMS and "user" not in one.params and one.server and one.server in acks:
-            by_user.setdefault(acks[one.server].default_user, set()).add(one.name)
-    for user in sorted(filter(None, by_user)):
-        message = f"{wording.listing(sorted(by_user[user]))} would run as root instead of the default user {user}"
-        yield Obstacle("document", message, f"add `user: {user}` to their `params`, and apply the document")
-    if relays := changed_behaviour.relays_without_scopes(roles):
-        message = f"every token in `etcd_tokens` of {wording.listing(sorted(relays))} could read all published keys"
-        yield Obstacle("document", message, "add `etcd_scopes: true` to their `params`, and apply the document")
-    if unchecked := changed_behaviour.turns_without_probe(roles):
-        message = f"{wording.listing(sorted(unchecked))} would be rejected, because `settings_turns` needs a probe"
-        yield Obstacle("document", message, "add a `ready` probe or remove `settings_turns`, and apply the document")
 
 
 def _selected_release_warning(ctx: context.RequestContext, version: str) -> tuple[str, str]:

@@ -154,8 +154,6 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
             f"version {description.version} cannot read this system's data: {obstacles[0].message}",
             hint=obstacles[0].hint,
         )
-    for lost in downgrade.lost_restrictions(ctx, description.version):
-        raise errors.RefusedError(f"with version {description.version}, {lost.message}", hint=lost.hint)
     servers = [server for server in _server_releases(ctx, "") if server.platform]
     if not servers:
         raise errors.RefusedError(

@@ -15,14 +15,14 @@ from nodeagent.servershell import core, events
 from nodeagent.servershell.workers import node, node_refresh
 from nodeagent.supervision import unreviewed_roles
 from tiercast.common import atomic_file, limits, redaction, wording
-from tiercast_core import names
-from tiercast_core.document import changed_behaviour, expansion, topology
+from tiercast_core import features, names, program
+from tiercast_core.document import changed_behaviour, topology
 from tiercast_core.host import logs
-from tiercast_core.propagation.protocol import messages
+from tiercast_core.propagation.protocol import messages, versions
 
 POLL_S = 0.25
 MODE_FILE = "compatibility"
-"""The file in which earlier releases record the server's mode. Without it, 0.12.0 may infer a mode."""
+"""The file in which earlier releases record the server's mode. Without it, the target implies a mode."""
 _OFF = "off"
 _COMMANDS_FILE = "mode-0.6-commands"
 _LOG = logs.Log("servershell")
@@ -35,22 +35,19 @@ def _recorded_mode(root: pathlib.Path) -> str | None:
         return None
 
 
-def find_obstacle(expanded: expansion.Expanded | None, old_workers: Collection[str], *, in_mode_0_1: bool) -> str:
-    """Return why an upgrade must stop and what the user must do first, or an empty string. All roles of the site count,
-    so that the upgrade stops at the site's first server.
+def find_obstacle(previous: str, old_workers: Collection[str]) -> str:
+    """Return why an upgrade from the version `previous` must stop and what the user must do first, or an empty
+    string.
     """
-    servers = () if expanded is None else expanded.by_server
-    workers = [worker for server in servers if expanded for worker in topology.nodes(expanded, server)]
-    roles = [role for worker in workers for role in worker.roles]
-    programs = [name for worker in workers for name in changed_behaviour.programs_of_first_release(worker.roles)]
-    steps = (
-        (programs if in_mode_0_1 else (), "run `tiercast compat off` first, because the mode 0.1 affects {}"),
-        (changed_behaviour.standbys_without_synced(roles), "add `synced` to {} first, or no standby takes over"),
-        (changed_behaviour.relays_without_scopes(roles), "set `etcd_scopes` for {} first, or clients may lose keys"),
-        (old_workers, "run `tiercast upgrade refresh` first, because a release before 0.12.0 runs {}"),
-    )
-    missing = [step.format(wording.listing(sorted(found), 3)) for found, step in steps if found]
-    return "; ".join([*missing, "begin with `tiercast upgrade rollback`"]) if missing else ""
+    oldest = features.release(versions.OLDEST)
+    if program.sort_key(previous) < program.sort_key(oldest):
+        step = f"upgrade to {oldest} first, because the server runs {previous}"
+    elif old_workers:
+        listed = wording.listing(sorted(old_workers), 3)
+        step = f"run `tiercast upgrade refresh` first, because a release before {oldest} runs {listed}"
+    else:
+        return ""
+    return f"{step}; begin with `tiercast upgrade rollback`"
 
 
 def _has_settled(worker: node.Node | None) -> bool:
@@ -67,18 +64,15 @@ class StartCheck:
         self._root, self._shell, self._feed = root, shell, feed
         recorded, target = _recorded_mode(root), shell.content.target
         is_implied = recorded is None and target is not None and target.has_first_release_rules
-        self._in_mode_0_1 = recorded == "0.1" or is_implied
-        self._is_marked = not self._in_mode_0_1
+        self._is_marked = not (recorded == "0.1" or is_implied)
         self._affected: set[names.NodeName] = set()
         """The worker processes with unreviewed roles."""
 
     @property
     def _is_on_probation(self) -> bool:
-        """Whether the server can still return to an earlier release."""
+        """Whether the server can still return to its previous version."""
         progress = self._shell.upgrade
-        if progress is None or progress.state.trial is None:
-            return False
-        return changed_behaviour.is_earlier_release(progress.state.previous)
+        return progress is not None and progress.state.trial is not None
 
     @property
     def _unheard_workers(self) -> list[names.NodeName]:
@@ -93,10 +87,10 @@ class StartCheck:
 
     def obstacle(self) -> str:
         """Return why the probation fails, or an empty string."""
-        if not self._is_on_probation:
+        if (progress := self._shell.upgrade) is None or not self._is_on_probation:
             return ""
         old_workers = [name for name, worker in self._shell.nodes.items() if worker.is_too_old]
-        return find_obstacle(self._shell.expanded, old_workers, in_mode_0_1=self._in_mode_0_1)
+        return find_obstacle(progress.state.previous, old_workers)
 
     def mark_unreviewed_roles(self) -> None:
         """Keep the roles that depend on the mode 0.1 from starting. Raises `OSError` on failure."""

@@ -65,7 +65,7 @@ class Server(Protocol):
 
 class _Report(NamedTuple):
     turn: readers.Turn | None
-    """None from a worker process of release 0.12.0, which takes no turns by default."""
+    """None if the role takes no turns."""
     received_at: float
 
 

@@ -63,8 +63,3 @@ def test_a_program_runs_as_root_only_if_the_document_or_the_server_says_so():
         programs = {"old": {}, "new": {"user": "nobody"}, "third": {}}
         two_site_cluster.until(lambda: apply(world, **programs).code == 0, "`user` is not required")
         await_starts(world, old=["root", "daemon"], third=["daemon"])
-
-        checked = world.run("check-downgrade", "0.12.0")
-        assert (checked.code, "old, third would run as root" in checked.out) == (4, True)
-        assert apply(world, **{name: {"user": "daemon", **params} for name, params in programs.items()}).code == 0
-        assert world.run("check-downgrade", "0.12.0").code == 0

@@ -20,9 +20,4 @@ class Correction(NamedTuple):
     explains: Callable[[Difference], bool]
 
 
-CORRECTIONS: tuple[Correction, ...] = (
-    Correction(
-        "The field `outdated_servers`, which was always empty, has been removed.",
-        lambda one: one.text.endswith("readers: outdated_servers is missing"),
-    ),
-)
+CORRECTIONS: tuple[Correction, ...] = ()

@@ -29,6 +29,7 @@ FORMATS_SHA256 = {
     releases.V0_10: "a7dfe283e750b8737133ddf391a61b1bad6527bf8230e411ddca9be261c3c19d",
     releases.V0_11: "627b1f0719cec100c28249d191ec0c3431de857d549fcabd3d0ebfca5dbaa50e",
     releases.V0_12: "89b44ebb6df953acdf974031ac864fef6d7c2292a09d9e764b15f66df8ad60f5",
+    releases.V0_13: "8c7ba1c1cfc3bee701b2863cac44a315170cbe47cf6ad855183ec65fd483e2bb",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}
@@ -47,7 +48,8 @@ def test_the_description_of_the_released_formats_is_unchanged(release: releases.
 
 
 @pytest.mark.parametrize("name", sorted({*(name for _, name in each("types")), *FORMATS}))
-def test_a_format_is_compatible_with_every_release(name: str) -> None:
+def test_a_format_is_compatible_with_every_release(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("TIERCAST_QUICK_READINESS")  # it changes a default
     assert name in FORMATS, "a released format is missing in tests/released/registry.py"
     for release, frozen in RELEASED.items():
         before = frozen["types"].get(name, {"lines": []})["lines"]

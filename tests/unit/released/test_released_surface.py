@@ -52,7 +52,7 @@ def schema(described: Any, name: str) -> Any:
             "the field labels is removed",
         ),
         (lambda new: new["exits"]["codes"].update(CONFLICT=5), "exit codes CONFLICT: 5 (was 4)"),
-        (lambda new: new["contract"]["coordinator.role"].pop("Role"), "tiercast_core.role.Role is removed"),
+        (lambda new: new["contract"]["tiercast_core.role"].pop("Role"), "tiercast_core.role.Role is removed"),
         (lambda new: new["environment"].remove("TIERCAST_SOCKET"), "TIERCAST_SOCKET is removed"),
         (lambda new: new["answers"]["status"]["keys"].pop(".digest"), "`status` -o json: .digest is removed"),
         (lambda new: new["answers"]["status"].update(exit=5), "`status` exits with 5 (was 0)"),

@@ -173,7 +173,6 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
         return Plan("unchanged", difference, warnings=lasting, absent=offline_outcomes)
     restarting = {change.role for change in difference.roles if change.action is not diff.RoleAction.HOT}
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
-    unreadable += tuple(versions.user_obstacles(before, expanded, older or {}, restarting))
     obstacles = _obstacles(inputs, catalogue, members) + _stranding_obstacles(outcomes)
     obstacles += unreadable + _skipped_server_data_risks(inputs, skipped, catalogue)
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)

@@ -24,12 +24,9 @@ class InstalledVersions(msgspec.Struct, frozen=True):
     workers: Mapping[names.NodeName, int] = {}
     """The worker processes that are older than the agent."""
     connected: bool = True
-    default_user: str = ""
 
 
 Older = Mapping[names.ServerName, InstalledVersions]
-_IGNORES_DEFAULT_USER = "{} would run as root instead of the server's default user"
-_RESTARTS_FOR_USER = "adding `user` would restart {}"
 
 
 class FeatureUse(msgspec.Struct, frozen=True):
@@ -182,37 +179,8 @@ def obstacles(
             yield change_rules.Obstacle("D13", subject, message, (), forbids=False)
 
 
-def user_obstacles(
-    active: expansion.Expanded, target: expansion.Expanded, older: Older, restarting: Collection[str]
-) -> Iterator[change_rules.Obstacle]:
-    """Check the programs that a change hands to a worker process without `features.DEFAULT_USER`. For such a process, a
-    missing `user` always means root, and differs from `user: root`.
-    """
-    found: dict[tuple[str, bool], list[expansion.PlacedRole]] = {}
-    for server, protocol, node in outdated_components(target, older):
-        if node is None or protocol >= features.DEFAULT_USER.since or _is_restarted(node, restarting):
-            continue
-        before = {one.name: one.params for one in active.by_server.get(server, ())}
-        for one in node.roles:
-            old, user = before.get(one.name), one.params.get("user")
-            if one.type not in references.PROGRAMS or old == one.params:
-                continue
-            if user is None and older[server].default_user:
-                found.setdefault((_IGNORES_DEFAULT_USER, older[server].connected), []).append(one)
-            elif user and old and "user" not in old and one.type == references.PROCESS and one.name not in restarting:
-                found.setdefault((_RESTARTS_FOR_USER, older[server].connected), []).append(one)
-    for (text, is_connected), roles in found.items():
-        servers = {one.server for one in roles if one.server}
-        effect = text.format(wording.listing(sorted({one.name for one in roles})))
-        message = f"{effect}, because an older version of Tiercast runs on {format_servers(servers, older)}"
-        steps: tuple[str, ...] = (upgrade_advice(servers, older),) if is_connected else ()
-        if becomes_root := text == _IGNORES_DEFAULT_USER:
-            steps += ("give the program a `user`",)
-        yield change_rules.Obstacle("D13", effect, message, steps, forbids=is_connected or becomes_root)
-
-
 def format_servers(servers: Iterable[names.ServerName], older: Older) -> str:
-    """List servers with their oldest last known version, as in `n1 (0.12.0, offline)`."""
+    """List servers with their oldest last known version, as in `n1 (0.13.0, offline)`."""
     return wording.listing(_describe_server(server, older[server]) for server in sorted(servers))
 
 

@@ -14,7 +14,7 @@ import msgspec
 from tiercast_core import names, program
 from tiercast_core.propagation.protocol import objects
 
-PROTOCOL = 14
+PROTOCOL = 15
 """The newest protocol version that this release supports. See also `versions.OLDEST`."""
 GREETING = 1
 """The value of the `protocol` field in every `Hello` and `Welcome`. The field `max_protocol` has the version."""

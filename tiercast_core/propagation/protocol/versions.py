@@ -9,7 +9,7 @@ from typing import Final
 from tiercast_core import features, program
 from tiercast_core.propagation.protocol import messages
 
-OLDEST: Final = 13
+OLDEST: Final = 14
 """The oldest protocol that this version supports."""
 BY_HAND: Final = f"run `tiercast server stop` there, install Tiercast {program.VERSION}, and start the server"
 """The steps that upgrade a server which cannot get its release from the coordinator."""

@@ -106,7 +106,7 @@ async def test_a_plan_names_a_coordinator_that_cannot_compile_the_source(server,
     added = two_teams.settings(shop={"rollout": {"replace": True}})
     response = await teams.change(two_teams.source("1", "1", added))
     warnings = [one for one in response["warnings"] if one.startswith("D13")]
-    assert ["c1 (0.12.0)" in one and "rollout.replace" in one for one in warnings] == [True] * is_named
+    assert ["c1 (0.13.0)" in one and "rollout.replace" in one for one in warnings] == [True] * is_named
 
 
 @pytest.mark.parametrize("windows", [two_teams.settings(shop=two_teams.NIGHT), {"rollout": two_teams.NIGHT}])
@@ -115,4 +115,4 @@ async def test_a_window_does_not_hide_that_a_server_is_too_old_for_a_sandbox(win
     sandbox = two_teams.settings(shop={"templates": {"shop": {"params": {"sandbox": {"private_tmp": True}}}}})
     request = base.Plan(source=two_teams.files(two_teams.source("1", "1", windows, sandbox)))
     response = await teams.answer(base.Verb.PLAN, request)
-    assert (response["verdict"], "north-a (0.12.0)" in response["text"]) == ("refused", True)
+    assert (response["verdict"], "north-a (0.13.0)" in response["text"]) == ("refused", True)

@@ -23,7 +23,7 @@ from tests.released import releases as released
 from tests.support import branches, release_builds
 from tests.unit.coordinator.releases import upgrade_world
 from tiercast import errors
-from tiercast.api import artifacts, base, compatibility, servers, upgrades
+from tiercast.api import artifacts, base, servers, upgrades
 from tiercast.common import limits
 from tiercast_cli.servers import install_line
 from tiercast_core import names
@@ -288,41 +288,3 @@ async def test_the_line_downloads_through_a_proxy_and_the_release_is_compressed_
         f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\nProxy-Authorization: Basic {credentials}\r\n\r\n".encode()
     }
     assert compressed.count(compressed[0]) == 1
-
-
-async def refusals_of_going_back(system):
-    """Return the obstacles that the check lists, after making sure that the upgrade command agrees."""
-    _, checked = await system.ask(Verb.DOWNGRADE, compatibility.CheckDowngrade(release=PREVIOUS))
-    code, response = await system.upgrade(PREVIOUS, dry_run=True)
-    found = [f"{one['message']}; {one['hint']}" for one in checked["obstacles"]]
-    assert code == ("refused" if found else ""), response
-    return found
-
-
-async def test_going_back_does_not_turn_a_default_user_into_root(system):
-    await system.upload(PREVIOUS)
-    honest = system._ack
-    system._ack = lambda one: msgspec.structs.replace(honest(one), default_user="shop" if one.name == "a2" else "")
-    await system.run(4)
-    (obstacle,) = await refusals_of_going_back(system)
-    assert obstacle.startswith("shopa2 would run as root")
-    assert "add `user: shop`" in obstacle
-    system._ack = honest
-    await system.run(4)
-    assert await refusals_of_going_back(system) == []
-
-
-async def test_going_back_does_not_lift_the_scopes_at_a_relay(system):
-    async def serve(**params):
-        def change(plain):
-            plain.update(schema="tiercast/2", keys={"publish": ["a/"]})
-            plain["roles"]["ica"]["params"] = {"etcd_port": 2479, "etcd_tokens": ["0123456789ab"], **params}
-
-        await system.change(branches.document(change=change), 10)
-
-    await system.upload(PREVIOUS)
-    await serve()
-    (obstacle,) = await refusals_of_going_back(system)
-    assert "of ica could read all published keys" in obstacle
-    await serve(etcd_scopes=True)
-    assert await refusals_of_going_back(system) == []

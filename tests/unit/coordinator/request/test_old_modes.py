@@ -1,9 +1,8 @@
-"""A leader ends the compatibility modes of an old store, as soon as no server of an earlier release needs them."""
+"""A leader ends the compatibility modes of an old store."""
 
 import msgspec
 import pytest
 
-from coordinator.mic.old_data import modes
 from coordinator.state import keys, records
 from coordinator.store import commands
 from coordinator.store.backends import memory
@@ -11,7 +10,6 @@ from tests.support import branches, builders, mic_world
 from tiercast.api import base
 from tiercast_core.document import model
 from tiercast_core.document.changes import removal_guard
-from tiercast_core.propagation.protocol import messages
 
 pytestmark = pytest.mark.anyio
 
@@ -86,27 +84,6 @@ async def test_the_modes_end_once_and_are_stored_as_off(earlier, events):
     await served.ctx.require_writable().release()
     served = await lead(world)
     assert (served.ctx.state.content.target, (await stored_modes(world, served))[2]) == (target, events)
-
-
-async def test_mode_0_1_stays_in_the_target_until_the_server_of_an_affected_role_has_been_upgraded():
-    def add_program(plain):
-        plain["roles"]["sign"] = {"type": "process", "params": {"command": ["echo", "${site}"]}}
-        plain["structure"]["central"]["c1"].append("sign")
-
-    world = mic_world.World()
-    served = await lead(world)
-    code, response = await world.apply(served, builders.modify(add_program))
-    assert code == "", response
-    served = await lead_after(world, served, compatible=True, compatible_0_2=True, commands_0_6=True)
-    facts = served.ctx.convergence.facts[mic_world.FIRST]
-    for version, code, expected in (
-        ("0.12.0", "", ("0.1 off off", True, ["0.6-commands"])),
-        ("0.13.0", messages.UPGRADE_PENDING, ("0.1 off off", True, ["0.6-commands"])),
-        ("0.13.0", "", ("off off off", False, ["0.6-commands", "0.1"])),
-    ):
-        facts.ack = msgspec.structs.replace(facts.ack, program=version, code=code)
-        await modes.reconcile(served.ctx)
-        assert await stored_modes(world, served) == expected
 
 
 async def test_a_rollback_may_remove_a_site_unless_a_lower_number_is_stated():

@@ -241,7 +241,7 @@ async def test_the_plan_names_old_servers():
         system.tree.leave(system.ids["n2"])
         planned = (await plan(system, secret_world.document()))[1]
         (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "D13")
-        assert (planned["verdict"], "n2 (0.12.0, offline)" in warning["message"]) == ("direct", True)
+        assert (planned["verdict"], "n2 (0.13.0, offline)" in warning["message"]) == ("direct", True)
         system.tree.say(system.ids["n1"], old)  # it runs the site's relay
         assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
 

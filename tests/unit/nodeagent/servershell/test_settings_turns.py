@@ -12,7 +12,7 @@ from nodeagent.servershell.restarts import settings_turns
 from tests.support import source_documents
 from tiercast import errors
 from tiercast.api import readers
-from tiercast_core.document import changed_behaviour, expansion, model
+from tiercast_core.document import expansion, model
 from tiercast_core.propagation.keys import reader_table
 
 pytestmark = pytest.mark.anyio
@@ -153,14 +153,3 @@ async def test_by_default_a_replica_without_a_fixed_address_is_ignored_with_warn
     (warning,) = settings_warnings._describe_replicas(site.expanded, before)
     assert "can restart together" in warning
     assert not list(settings_warnings._describe_replicas(site.expanded, site.expanded))
-
-
-def test_a_downgrade_needs_a_probe_where_the_document_asks_for_turns():
-    by_name = {
-        "default": {},
-        "probe": {"settings_turns": True, "ready": {"tcp": 80}},
-        "time": {"settings_turns": True, "ready": {"after": "5s"}},
-        "none": {"settings_turns": True},
-    }
-    roles = [types.SimpleNamespace(name=name, type="process", params=params) for name, params in by_name.items()]
-    assert changed_behaviour.turns_without_probe(roles) == ["time", "none"]

@@ -11,28 +11,21 @@ from nodeagent.servershell import upgrader
 from nodeagent.servershell.old_data import start_check
 from nodeagent.servershell.upgrades import upgrade
 from nodeagent.supervision import machine, unreviewed_roles
+from tests.released import releases
 from tests.security import cluster
 from tests.support import builders, conditions
 from tiercast.common import clock, limits
 from tiercast_core import effects, names, role
-from tiercast_core.document import expansion
+from tiercast_core.document import changed_behaviour, expansion, topology
 from tiercast_core.propagation.protocol import events, messages, versions
 
 SHARED = {"node": "shop"}
-ON_PROBATION = upgrade.State("0.13.0", "0.12.0", upgrade.ProbationBaseline())
+PREVIOUS = releases.PREVIOUS.version
+ON_PROBATION = upgrade.State("9.0.0", PREVIOUS, upgrade.ProbationBaseline())
 
 
 def program(*words, **params):
     return {"type": "process", "params": {"command": ["run", *words], **params}}
-
-
-def obstacle(roles, relay=None, *, in_mode_0_1=False):
-    def change(plain):
-        plain["roles"] |= roles
-        plain["structure"]["north"]["n1"] += list(roles)
-        plain["roles"]["icn1"]["params"] = relay or {}
-
-    return start_check.find_obstacle(expansion.expand(builders.modify(change)), (), in_mode_0_1=in_mode_0_1)
 
 
 @pytest.mark.parametrize(
@@ -47,23 +40,13 @@ def obstacle(roles, relay=None, *, in_mode_0_1=False):
         ({"a": program(), "b": program()}, False),
     ],
 )
-def test_mode_0_1_stops_an_upgrade_only_if_a_role_depends_on_it(roles, is_affected):
-    assert ("`tiercast compat off`" in obstacle(roles, in_mode_0_1=True)) is is_affected
-    assert obstacle(roles) == ""
+def test_only_some_programs_depend_on_mode_0_1(roles, is_affected):
+    def change(plain):
+        plain["roles"] |= roles
+        plain["structure"]["north"]["n1"] += list(roles)
 
-
-def test_a_standby_stops_an_upgrade_until_it_has_synced():
-    standby = {"standby": ["wait"], "standby_on": "c1"}
-    assert obstacle({"db": program(**standby)}).startswith("add `synced` to db first")
-    assert obstacle({"db": program(**standby)}).endswith("begin with `tiercast upgrade rollback`")
-    assert obstacle({"db": program(**standby, synced=["true"])}) == ""
-
-
-def test_a_relay_with_tokens_stops_an_upgrade_until_it_states_whether_scopes_apply():
-    relay = {"etcd_port": 2379, "etcd_tokens": ["abcdefgh"]}
-    assert obstacle({}, relay).startswith("set `etcd_scopes` for icn1 first")
-    assert [obstacle({}, relay | {"etcd_scopes": value}) for value in (True, False)] == ["", ""]
-    assert obstacle({}, {"etcd_port": 2379}) == ""
+    workers = topology.nodes(expansion.expand(builders.modify(change)), "n1")
+    assert any(changed_behaviour.programs_of_first_release(worker.roles) for worker in workers) is is_affected
 
 
 class Server:
@@ -111,20 +94,26 @@ async def test_an_old_worker_fails_the_probation_and_keeps_running(tmp_path):
     with anyio.move_on_after(0.05):
         await server.check.run()
     assert server.returns()
-    assert (server.state.current, server.state.trial, server.signals) == ("0.12.0", None, [])
+    assert (server.state.current, server.state.trial, server.signals) == (PREVIOUS, None, [])
     assert "`tiercast upgrade refresh`" in server.state.failure.cause
 
 
 def test_a_worker_of_the_previous_release_passes_the_probation(tmp_path):
     server = Server(tmp_path, ON_PROBATION)
-    server.greet(13)
+    server.greet(versions.OLDEST)
     assert (server.check.describe_wait(), server.returns()) == ("", False)
 
 
-def test_the_check_does_not_concern_a_later_upgrade(tmp_path):
-    server = Server(tmp_path, msgspec.structs.replace(ON_PROBATION, current="0.13.1", previous="0.13.0"))
+def test_an_old_worker_fails_the_probation_of_every_later_upgrade(tmp_path):
+    server = Server(tmp_path, msgspec.structs.replace(ON_PROBATION, previous="8.0.0"))
     server.greet(versions.OLDEST - 1)
-    assert not server.returns()
+    assert server.returns()
+
+
+def test_an_upgrade_that_skips_a_release_names_that_release(tmp_path):
+    server = Server(tmp_path, msgspec.structs.replace(ON_PROBATION, previous=releases.ALL[-2].version))
+    assert server.returns()
+    assert server.state.failure.cause.startswith(f"upgrade to {PREVIOUS} first")
 
 
 @pytest.mark.anyio

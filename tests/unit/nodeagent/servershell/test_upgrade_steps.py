@@ -31,7 +31,7 @@ def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, 
     assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
 
 
-@pytest.mark.parametrize(("named", "expected"), [("0.9.0", "2"), ("0.11.0", "2"), ("0.12.0", "0.12.0"), ("3", "3")])
+@pytest.mark.parametrize(("named", "expected"), [("0.9.0", "2"), ("0.12.0", "2"), ("0.13.0", "0.13.0"), ("3", "3")])
 def test_a_server_does_not_return_to_a_release_that_is_too_old_to_connect(named, expected):
     document = builders.document()
     reference = artifact_references.Reference(f"{release.FAMILY}/{named}", "a" * 64)

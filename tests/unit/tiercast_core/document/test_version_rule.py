@@ -5,7 +5,6 @@ import pytest
 
 from tests.support import builders, feature_rows
 from tiercast_core.document import expansion, topology
-from tiercast_core.document.changes import transition
 from tiercast_core.document.rules import versions
 from tiercast_core.host import role_types
 
@@ -57,30 +56,3 @@ def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running
     assert verdicts(
         "position", {"n1": versions.InstalledVersions(feature_rows.NEW, {node.name: feature_rows.OLD})}, restarting=()
     ) == [True]
-
-
-def plan_on_old_worker(params, *, default_user="", connected=True, protocol=feature_rows.OLD):
-    """Plan a change of the parameters of web1, and return the findings of rule D13 as refusals and warnings."""
-    plain = builders.written(builders.document())
-    plain["roles"]["web1"]["params"].update(params)
-    (node,) = (node for node in topology.nodes(BEFORE, "n1") if BEFORE.roles["web1"] in node.roles)
-    older = {"n1": versions.InstalledVersions(feature_rows.NEW, {node.name: protocol}, connected, default_user)}
-    target = msgspec.convert(plain, type(BEFORE.document))
-    plan = transition.plan([transition.DocumentInUse(None, BEFORE.document)], target, CATALOGUE, older=older)
-    return [[one.message for one in found if one.rule == "D13"] for found in (plan.refusals, plan.warnings)]
-
-
-def test_naming_root_must_not_restart_a_program_in_an_old_worker_process():
-    (refusal,), _ = plan_on_old_worker({"user": "root"})
-    assert "adding `user` would restart web1" in refusal
-    assert [len(found) for found in plan_on_old_worker({"user": "root"}, connected=False)] == [0, 1]
-    assert plan_on_old_worker({"user": "root"}, protocol=feature_rows.NEW) == [[], []]
-    assert plan_on_old_worker({"user": "root", "nice": 1}) == [[], []], "the plan shows this restart"
-
-
-def test_a_changed_program_must_not_stay_in_a_worker_process_that_ignores_the_default_user():
-    (refusal,), _ = plan_on_old_worker({"start_timeout": "1m"}, default_user="shop")
-    assert "web1 would run as root" in refusal
-    assert plan_on_old_worker({"start_timeout": "1m"}, default_user="shop", connected=False)[0]
-    assert plan_on_old_worker({"start_timeout": "1m"}) == [[], []]
-    assert plan_on_old_worker({"nice": 1}, default_user="shop") == [[], []], "the restart replaces the process"
