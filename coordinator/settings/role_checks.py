@@ -1,4 +1,4 @@
-"""Warns of keys that a role with `settings` cannot take, or would get in another form than they were meant.
+"""Finds the keys that a role with `settings` cannot take, or would get in another form than they were meant.
 
 Invariant: a warning names only keys that the caller has submitted or may read.
 """
@@ -8,10 +8,13 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from coordinator.keys import operations
 from coordinator.keyspace import folder_keys, owned_folders
 from coordinator.keyspace.sites import evaluation
 from coordinator.request import context
+from tiercast.api import kv
 from tiercast.common import key_names, wording
 from tiercast_core.document import expansion, published_keys, references
 from tiercast_core.settings import settings_variables
@@ -53,14 +56,14 @@ class Check:
     ) -> None:
         self._ctx, self._access, self._prefix, self._values = ctx, access, prefix, values
 
-    async def run(self, outcome: evaluation.Outcome | None = None) -> tuple[str, ...]:
-        """Return the warnings. `outcome` has the values by site, if the folder has sections."""
+    async def add_to(self, checked: kv.Checked, outcome: evaluation.Outcome | None = None) -> kv.Checked:
+        """Add the findings to a response. `outcome` has the values by site, if the folder has sections."""
         ctx, access = self._ctx, self._access
         # The values at the sites of a subfolder are known only in the check of that subfolder.
         by_site = tuple(one for one in access.space.owned.sections if len(one) > len(self._prefix))
         roles = {use: own for use, own in find_roles(ctx, self._prefix).items() if not use.folder.startswith(by_site)}
         if not roles:
-            return ()
+            return checked
         others: dict[bytes, bytes] = {}
         readable = access.rights.prefixes(writes=False)
         for folder in {use.folder for use in roles if len(use.folder) < len(self._prefix)}:
@@ -68,20 +71,26 @@ class Check:
                 items = await folder_keys.read(ctx.store, folder, lambda item: not item.key.startswith(self._prefix))
                 access.charge(len(items))
                 others |= {one.key: one.value for one in items if not _is_lock(one.key, one.lease)}
-        return await long_work.run(self._describe, roles, others, outcome)
+        warnings, unusable = await long_work.run(self._describe, roles, others, outcome)
+        return msgspec.structs.replace(checked, warnings=warnings, unusable=unusable) if warnings else checked
 
     def _describe(
         self, roles: Mapping[_Use, list[expansion.PlacedRole]], others: _Values, outcome: evaluation.Outcome | None
-    ) -> tuple[str, ...]:
-        found = collections.defaultdict[str, list[str]](list)
+    ) -> tuple[tuple[str, ...], tuple[kv.Unusable, ...]]:
+        found = collections.defaultdict[str | kv.Unusable, list[str]](list)
         for use, placed in roles.items():
             own = {key: value for key, value in others.items() if key.startswith(use.folder)}
             for values, group in self._group_by_values(placed, outcome):
                 for warning in self._find_warnings(use, {**own, **values}):
                     found[warning] += group
-        lines = [f"for {_list_roles(group)}, {warning}" for warning, group in itertools.islice(found.items(), WARNINGS)]
+        lines = [_format_warning(warning, group) for warning, group in itertools.islice(found.items(), WARNINGS)]
         rest = [f"the roles have {wording.count(len(found) - WARNINGS, 'more warning')}"] * (len(found) > WARNINGS)
-        return tuple(map(wording.escape_line_breaks, lines + rest))
+        unusable = (
+            msgspec.structs.replace(one, message=_format_warning(one, group))
+            for one, group in found.items()
+            if isinstance(one, kv.Unusable)
+        )
+        return (*lines, *rest), tuple(unusable)
 
     def _group_by_values(
         self, placed: Sequence[expansion.PlacedRole], outcome: evaluation.Outcome | None
@@ -99,7 +108,7 @@ class Check:
             values = sections.merge(selectors, base).over(base)
             yield {self._prefix + name: value for name, value in values.items()}, group
 
-    def _find_warnings(self, use: _Use, values: _Values) -> Iterator[str]:
+    def _find_warnings(self, use: _Use, values: _Values) -> Iterator[str | kv.Unusable]:
         folder, start = use.folder.decode(), len(use.folder)
         texts = {
             key[start:].decode(errors="replace"): value.decode(errors="replace")
@@ -111,7 +120,13 @@ class Check:
         converter = settings_variables.choose_for_role(folder, use.json_name, keeps_names=use.keeps_names)
         shown = folder.removeprefix(key_names.ROOT)
         problems = [
-            f"no change of {shown} can reach the program: {one.message}" for one in converter.find_errors(texts)
+            kv.Unusable(
+                code=one.cause,
+                prefix=folder,
+                keys=one.keys,
+                message=f"no change of {shown} can reach the program: {one.message}",
+            )
+            for one in converter.find_errors(texts)
         ]
         yield from problems or (f"in {shown}, {one}" for one in converter.warnings(texts, None))
 
@@ -120,5 +135,6 @@ def _is_lock(key: bytes, lease: int) -> bool:
     return key_names.is_named_after_lease(key.decode(errors="replace"), lease)
 
 
-def _list_roles(group: Sequence[str]) -> str:
-    return f"the role{'s' * (len(group) > 1)} {wording.listing(sorted(group))}"
+def _format_warning(warning: str | kv.Unusable, group: Sequence[str]) -> str:
+    text = warning if isinstance(warning, str) else warning.message
+    return wording.escape_line_breaks(f"for the role{'s' * (len(group) > 1)} {wording.listing(sorted(group))}, {text}")

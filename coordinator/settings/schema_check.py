@@ -52,15 +52,13 @@ async def check(ctx: context.RequestContext, caller: context.Caller, request: kv
         if not problems and (request.sections or (prefix in space.owned.sections and not request.partial)):
             schema = change.resulting(space.owned, prefix)
             checked, outcome = await _check_sites(ctx, caller, request, prefix, values, schema)
-            warnings = () if checked.problems else await roles.run(outcome)
-            return msgspec.structs.replace(checked, warnings=warnings or msgspec.UNSET)
+            return checked if checked.problems else await roles.add_to(checked, outcome)
         if folders and not problems:
             is_complete = not request.partial and not prefix.startswith(tuple(space.owned.sections))
             find = functools.partial(schema_problems.of_folder, folders, prefix, values, is_complete=is_complete)
             problems = await long_work.run(find)
-        warnings = () if request.partial else await roles.run()
-    found = tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems)
-    return kv.Checked(problems=found, warnings=warnings or msgspec.UNSET)
+        checked = kv.Checked(problems=tuple(kv.SchemaProblem(key=key, message=message) for key, message in problems))
+        return checked if request.partial else await roles.add_to(checked)
 
 
 async def _check_sites(

@@ -385,6 +385,17 @@ class SchemaProblem(msgspec.Struct, frozen=True, kw_only=True):
     """If only the values of some sites have the problem, those sites. The message names some of them too."""
 
 
+class Unusable(msgspec.Struct, frozen=True, kw_only=True):
+    """A reason why roles with `settings` cannot take the keys of their folder."""
+
+    code: str
+    prefix: str
+    """The absolute name of the roles' folder."""
+    keys: tuple[str, ...] = ()
+    """The keys at fault, relative to the folder. It is empty if the fault concerns the whole folder."""
+    message: str
+
+
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
     """The rules across keys are checked only if each key is valid by itself."""
 
@@ -393,6 +404,8 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     """For a whole folder that has or had sections, what would change at the sites."""
     warnings: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """For a whole folder, the keys that a role with `settings` cannot take, or gets in another form."""
+    unusable: tuple[Unusable, ...] | msgspec.UnsetType = msgspec.UNSET
+    """All faults that keep a role from taking the keys. Since 0.14.0, it is present whenever `warnings` is."""
 
 
 class ReadSchemas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

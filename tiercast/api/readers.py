@@ -61,10 +61,6 @@ class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     replicas: Annotated[int, msgspec.Meta(ge=0, le=2**31)] = 0
     """The field of the same name in the last response, from which a new coordinator learns who is missing."""
 
-    def for_agent(self) -> "Turn":
-        """Omit what only the coordinator uses. Release 0.12.0 rejects these fields."""
-        return msgspec.structs.replace(self, is_starting=False, command="", replicas=0)
-
 
 class TurnDecision(msgspec.Struct, frozen=True, kw_only=True):
     """The response to a replica that asks for a turn."""

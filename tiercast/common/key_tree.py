@@ -65,6 +65,12 @@ def nest(keys: Mapping[str, _V]) -> dict[str, Any]:
     return document
 
 
+def list_misplaced(keys: Mapping[str, _V]) -> list[str]:
+    """Return the names for which `nest` fails."""
+    above = folders(keys)
+    return sorted(name for name in keys if name in above or "" in name.split("/") or name.count("/") >= MAX_DEPTH)
+
+
 def unescape(name: str) -> str:
     return name.replace(SLASH, "/")
 

@@ -183,12 +183,7 @@ def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
     """Deliver a report to the coordinator."""
     ack = msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, "")))
     ask = api_client.post(direct_requests.ACK, msgspec.json.encode(ack), "")
-    try:
-        acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
-    except errors.TiercastError as error:
-        if not ack.overridden or api_client.code_of(error) != errors.UsageError.code:
-            raise
-        return post_ack(api, msgspec.structs.replace(ack, overridden={}))  # release 0.12.0 rejects the field
+    acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
     if acked.warning:
         _warn_once(acked.warning)
     # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
@@ -219,8 +214,6 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
-                if ack.overridden and isinstance(error, errors.UsageError):  # release 0.12.0 rejects the field
-                    return self.send(msgspec.structs.replace(ack, overridden={}))
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break

@@ -7,9 +7,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from tiercast import errors
 from tiercast.api import readers
-from tiercast.connection import api_client
 from tiercast.settings import sources
 
 
@@ -60,12 +58,7 @@ class Turn:
         if not (ack.staged and isinstance(self._source, sources.Store)):
             assert self._source.send_report is not None
             return self._source.send_report(ack)
-        try:
-            acked = self._source.ask_for_turn(ack)
-        except errors.TiercastError as error:
-            if api_client.code_of(error) != errors.UsageError.code:
-                raise
-            acked = readers.Acked(turn=readers.TurnDecision(is_granted=True))  # release 0.12.0 has taken over
+        acked = self._source.ask_for_turn(ack)
         if acked.turn and acked.turn.is_granted:
             self._granted |= {ack.staged}
             self._on_grant()

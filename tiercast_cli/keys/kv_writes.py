@@ -13,7 +13,6 @@ import msgspec
 from tiercast import errors
 from tiercast.api import kv, staged_changes
 from tiercast.common import key_names, limits
-from tiercast.connection import api_client
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_published, kv_requests
@@ -67,8 +66,6 @@ class Writer(msgspec.Struct):
     stage_s: float | None = None
     auto_revert: bool | None = None
     require_pilot: bool | None = None
-    is_outdated: bool = False
-    """Whether the coordinator has turned out to be of release 0.12.0, which stages a change only on request."""
 
     @property
     def names_stages(self) -> bool:
@@ -163,38 +160,10 @@ class Writer(msgspec.Struct):
 
     def _post(self, request: _Request, *, is_dry_run: bool) -> staged_changes.Found:
         path, chosen = "staged/plan" if is_dry_run else "staged", {"stages": self.stages, "stage_s": self.stage_s}
-        if not self.is_outdated:
-            flags = {"auto_revert": self.auto_revert is not False, "require_pilot": self.require_pilot is not False}
-            try:
-                return self._send(path, {**request, **chosen, **flags, "urgent": self.urgent}).as_(staged_changes.Found)
-            except errors.TiercastError as error:
-                is_rejected = exits.of_code(api_client.code_of(error)) is exits.Exit.USAGE
-                if not is_rejected or kv_requests.read_usage(self.console).decides_stages:
-                    raise
-            self.is_outdated = True
-            self.console.message(
-                "note: the coordinator is of an older release, which stages a change only with --stages or "
-                "--auto-revert; `kv put` and `kv del` wait only with --wait"
-            )
-        if request.get("save_stages"):
-            raise errors.RefusedError("the coordinator cannot save stages", hint="upgrade it, or omit --save-stages")
-        known = {name: request.get(name) for name in ("folder", "schema", "sections", "encoding")}
-        if self.names_stages:
-            old = {**known, **chosen, "writes": request["writes"], "require_pilot": self.require_pilot}
-            change = self._send(path, old).as_(staged_changes.Found).change
-            outcome = staged_changes.STAGED if change else staged_changes.CONFLICT
-            return staged_changes.Found(change=change, outcome=outcome)
-        if is_dry_run:
-            return staged_changes.Found(outcome=staged_changes.DIRECT)
-        done = self._send("txn", known | _to_transaction(request["writes"])).as_(kv.Done)
-        if not done.succeeded:
-            return staged_changes.Found(outcome=staged_changes.CONFLICT)
-        if known["folder"] is None and len(request["writes"]) == 1:  # it may be ordinary data, and must not wait
-            done = msgspec.structs.replace(done, is_followed=False)
-        return staged_changes.Found(outcome=staged_changes.DIRECT, done=done)
-
-    def _send(self, path: str, fields: _Request) -> api_client.Answer:
-        return kv_requests.post(self.console, path, {name: one for name, one in fields.items() if one is not None})
+        flags = {"auto_revert": self.auto_revert is not False, "require_pilot": self.require_pilot is not False}
+        fields = {**request, **chosen, **flags, "urgent": self.urgent}
+        given = {name: one for name, one in fields.items() if one is not None}
+        return kv_requests.post(self.console, path, given).as_(staged_changes.Found)
 
 
 def _limit_conditions(writes: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -205,20 +174,6 @@ def _limit_conditions(writes: list[dict[str, Any]]) -> list[dict[str, Any]]:
         for one in writes[room:]
     )
     return [*writes[:room], *rest]
-
-
-def _to_transaction(writes: list[dict[str, Any]]) -> dict[str, object]:
-    return {
-        "compare": [
-            {"key": one["key"], "target": "mod", "number": one["revision"]} for one in writes if "revision" in one
-        ],
-        "success": [
-            {"op": "delete", "key": one["key"], "prefix": one.get("prefix", False)}
-            if one["value"] is None
-            else {"op": "put", "key": one["key"], "value": one["value"]}
-            for one in writes
-        ],
-    }
 
 
 def write_options(command: Callable[..., int]) -> Callable[..., int]:

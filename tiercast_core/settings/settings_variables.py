@@ -27,6 +27,14 @@ _RUNS_CODE = re.compile(
 """Well-known variables that make a loader or an interpreter run code. A folder such as `node/` can produce them."""
 
 
+class UnusableError(errors.UsageError):
+    """Keys cannot become variables. The `cause` and the `keys` identify the fault, whatever its size or wording."""
+
+    def __init__(self, cause: str, message: str, *keys: str, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.cause, self.keys = cause, keys
+
+
 class Converter(abc.ABC):
     """A `live.Converter` from keys to environment variables."""
 
@@ -43,12 +51,16 @@ class Converter(abc.ABC):
     @abc.abstractmethod
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]: ...
 
-    def find_errors(self, texts: Mapping[str, str]) -> Iterator[errors.UsageError]:
+    def find_errors(self, texts: Mapping[str, str]) -> Iterator[UnusableError]:
         """Yield the reasons why `convert` fails."""
         try:
             self.convert(texts)
-        except errors.UsageError as error:
+        except UnusableError as error:
             yield error
+        except errors.UsageError as error:
+            yield UnusableError(
+                "not_nested", error.message, *key_tree.list_misplaced(key_tree.drop_placeholders(texts))
+            )
 
 
 class Variables(Converter):
@@ -82,25 +94,28 @@ class Variables(Converter):
             if key in secret_names or types.type_of(key, text) != key_types.NULL
         }
 
-    def find_errors(self, texts: Mapping[str, str]) -> Iterator[errors.UsageError]:
+    def find_errors(self, texts: Mapping[str, str]) -> Iterator[UnusableError]:
         keys, total_bytes = dict[str, str](), 0
         for key, text in sorted(key_tree.drop_placeholders(texts).items()):
             name = self._name_prefix + self._to_name(key)
             if keys.setdefault(name, key) != key:
-                yield errors.UsageError(f"the keys {keys[name]} and {key} would both set {name}", hint="rename one")
+                message = f"the keys {keys[name]} and {key} would both set {name}"
+                yield UnusableError("same_name", message, keys[name], key, hint="rename one")
             if not (_KEPT_NAME if self._keeps_names else _NAME).fullmatch(name):
                 hint = "rename the key" if self._keeps_names else "give an --env-prefix"
-                yield errors.UsageError(f"the key {key} has no valid name as a variable", hint=hint)
+                yield UnusableError("invalid_name", f"the key {key} has no valid name as a variable", key, hint=hint)
             if _RUNS_CODE.fullmatch("_".join(_to_parts(name)) if self._keeps_names else name):  # npm ignores the case
                 hint = "rename the key, or choose another --env-prefix"
-                yield errors.UsageError(f"the key {key} would set {name}, which can run other code", hint=hint)
+                yield UnusableError(
+                    "runs_code", f"the key {key} would set {name}, which can run other code", key, hint=hint
+                )
             if "\0" in text:
-                yield errors.UsageError(f"the value of {key} has a NUL byte, which a variable cannot hold")
+                yield UnusableError("nul_byte", f"the value of {key} has a NUL byte, which a variable cannot hold", key)
             if (size_bytes := len(f"{name}={text}".encode())) > VARIABLE_BYTES:
-                yield _too_large(key, size_bytes)
+                yield _too_large(key, size_bytes, key)
             total_bytes += size_bytes
         if total_bytes > TOTAL_BYTES:
-            yield errors.UsageError(f"the variables are too large: {total_bytes} bytes (limit {TOTAL_BYTES})")
+            yield UnusableError("too_large", f"the variables are too large: {total_bytes} bytes (limit {TOTAL_BYTES})")
         if not keys:
             yield _no_keys()
 
@@ -136,12 +151,13 @@ class JsonVariable(Converter):
         )
 
 
-def _too_large(subject: str, size_bytes: int) -> errors.UsageError:
-    return errors.UsageError(f"{subject} is too large for a variable: {size_bytes} bytes (limit {VARIABLE_BYTES})")
+def _too_large(subject: str, size_bytes: int, *keys: str) -> UnusableError:
+    message = f"{subject} is too large for a variable: {size_bytes} bytes (limit {VARIABLE_BYTES})"
+    return UnusableError("too_large", message, *keys)
 
 
-def _no_keys() -> errors.UsageError:
-    return errors.UsageError("the folder has no keys", hint="check the prefix")
+def _no_keys() -> UnusableError:
+    return UnusableError("no_keys", "the folder has no keys", hint="check the prefix")
 
 
 def _to_parts(key: str) -> list[str]:

@@ -457,7 +457,7 @@ class RoleSettings:
 
     async def _send(self, ack: readers.Ack) -> float:
         self._number += 1
-        turn = self._turns.describe(self._now()).for_agent() if self._takes_turns() else None
+        turn = self._turns.describe(self._now()) if self._takes_turns() else None
         ack = msgspec.structs.replace(ack, number=self._number, pid=os.getpid(), turn=turn)
         acked = await self._feed.acknowledge(ack)
         if turn is not None and acked.turn:

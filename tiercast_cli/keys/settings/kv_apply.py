@@ -202,8 +202,8 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     if prune or has_schema or plan.schemas.change:
         kv_changes.check_and_guard(console, plan, usage, stored)
     else:
-        plan.notes += kv_checks.check_roles(
-            console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes)
+        plan.add_role_findings(
+            kv_checks.check_roles(console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes))
         )
     kv_mistakes.check_effects(console, plan)
     if usage.hides_types:

@@ -98,6 +98,12 @@ class Plan:
     """Describes the changes of types and of order."""
     hidden: list[KeyChange] = dataclasses.field(default_factory=list)
     """The writes that store types and order."""
+    unusable: list[kv.Unusable] = dataclasses.field(default_factory=list)
+    """The faults that would keep a role from taking the keys."""
+
+    def add_role_findings(self, *responses: kv.Checked) -> None:
+        self.notes += dict.fromkeys(f"warning: {one}" for checked in responses for one in checked.warnings or ())
+        self.unusable += dict.fromkeys(one for checked in responses for one in kv_checks.list_unusable(checked))
 
     @property
     def writes(self) -> list[KeyChange]:
@@ -191,8 +197,8 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
             name = format_key(owner.prefix.encode())
             plan.notes.append(f"warning: your token cannot read all of {name}, so rules across it were not checked")
     result = apply_changes(stored, plan.changes)
-    effects, warnings = kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
-    plan.notes += warnings
+    effects, responses = kv_checks.check_folder(console, usage, plan.schemas, stored.prefix, result, plan.sections)
+    plan.add_role_findings(*responses)
     plan.effects = [
         msgspec.structs.replace(one, losses=one.losses and tuple(itertools.filterfalse(plan.is_intended, one.losses)))
         for one in effects

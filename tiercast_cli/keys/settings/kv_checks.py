@@ -1,6 +1,7 @@
 """Has the coordinator check values against their schemas before a command asks for confirmation or writes anything."""
 
 import contextlib
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -16,6 +17,7 @@ from tiercast_cli.keys.settings import kv_schemas
 from tiercast_core.document.key_schemas import checking, discriminators, library
 
 NAMED: Final = 50  # problems in one error
+_UNUSABLE_IN_0_13: Final = re.compile(r"for the roles? .*?, (no change of .* can reach the program: .*)")
 
 
 class SchemaError(errors.TiercastError):
@@ -40,6 +42,14 @@ class NewSections(NamedTuple):
         return cls(msgspec.convert(msgspec.to_builtins(stored), site_values.SectionsChange))
 
 
+def list_unusable(checked: kv.Checked) -> Sequence[kv.Unusable]:
+    """Return the faults that keep a role from taking the keys. A coordinator of 0.13.0 has them only as texts."""
+    if checked.unusable is not msgspec.UNSET:
+        return checked.unusable
+    matches = filter(None, map(_UNUSABLE_IN_0_13.search, checked.warnings or ()))
+    return [kv.Unusable(code=re.sub("[0-9]+ bytes", "", one[1]), prefix="", message=one[0]) for one in matches]
+
+
 def check_folder(
     console: session.Session,
     usage: kv.Usage,
@@ -47,15 +57,15 @@ def check_folder(
     prefix: str,
     values: Mapping[bytes, bytes | None],
     sections: NewSections | None = None,
-) -> tuple[list[site_values.Effect], list[str]]:
+) -> tuple[list[site_values.Effect], list[kv.Checked]]:
     """Raise `SchemaError` unless a prefix may have exactly these keys, of which those with None are being deleted. This
     includes rules such as `required`. Return what would change at the sites of each folder with sections, and
-    the warnings about roles.
+    the responses, which have the findings about roles.
     """
     start, problems = prefix.encode(), list[kv.SchemaProblem]()
     changed = schemas.change.prefix.encode() if schemas.change else b""
     by_site, effects = sections.change.prefix.encode() if sections else b"", list[site_values.Effect]()
-    warnings: list[str] = []
+    responses: list[kv.Checked] = []
     prefixes = [*map(str.encode, usage.schema_prefixes), *filter(None, (changed, by_site))]
     folders = {max(one, start) for one in prefixes if one.startswith(start[: len(one)])}
     for folder in sorted(one for one in folders if one.endswith(b"/")):
@@ -66,28 +76,30 @@ def check_folder(
             change |= {"sections": sections.change} if sections and folder == by_site else {}
             checked = request(console, folder, dict(sorted(inside.items())), partial=False, **change)
             problems += checked.problems
-            warnings += (f"warning: {one}" for one in checked.warnings or ())
+            responses.append(checked)
             effects += [checked.sites] if checked.sites else []
     _check_selectors(effects, sections.places if sections else {})
     _raise_for(problems, _advise_on_passwords(console, problems))
     _check_tags(console, schemas, prefix, {key: data for key, data in values.items() if data is not None})
-    warnings += [] if start in folders else check_roles(console, schemas, prefix, values)
-    return effects, list(dict.fromkeys(warnings))
+    if start not in folders:
+        responses.append(check_roles(console, schemas, prefix, values))
+    return effects, responses
 
 
 def check_roles(
     console: session.Session, schemas: kv_schemas.Schemas, prefix: str, values: Mapping[bytes, bytes | None]
-) -> list[str]:
-    """Return the warnings about the roles that would get these keys, for a folder that has no schema to check."""
+) -> kv.Checked:
+    """Return the findings about the roles that would get these keys, for a folder that has no schema to check."""
     if not (schemas.has_roles and prefix.endswith("/")):
-        return []
+        return kv.Checked()
     kept = {key: data for key, data in values.items() if data is not None}
     try:
-        return [f"warning: {one}" for one in request(console, prefix.encode(), kept, partial=False).warnings or ()]
+        return request(console, prefix.encode(), kept, partial=False)
     except errors.TiercastError as error:
         if api_client.code_of(error) != errors.TooLargeError.code:
             raise
-        return [f"warning: it is not known whether the roles with these `settings` can take the keys: {error.message}"]
+        warning = f"it is not known whether the roles with these `settings` can take the keys: {error.message}"
+        return kv.Checked(warnings=(warning,), unusable=())
 
 
 def _advise_on_passwords(console: session.Session, problems: Sequence[kv.SchemaProblem]) -> str:

@@ -4,10 +4,8 @@ Invariant: a mistake that the folder already has stays a warning, so that it blo
 """
 
 import os
-import re
 import shlex
 from collections.abc import Collection, Sequence
-from typing import Final
 
 import msgspec
 
@@ -16,10 +14,6 @@ from tiercast.api import kv, site_values
 from tiercast.common import key_tree, wording
 from tiercast_cli.console import session
 from tiercast_cli.keys.settings import kv_changes, kv_checks, settings_formats, site_text
-
-_UNUSABLE: Final = re.compile(r"for the roles? .*?, (no change of .* can reach the program: .*)")
-"""The coordinator's warning that a role cannot turn the keys into variables."""
-_SIZE: Final = re.compile(r"[0-9]+ bytes")
 
 
 class MistakeError(errors.TiercastError):
@@ -53,9 +47,8 @@ def check_effects(console: session.Session, plan: kv_changes.Plan) -> None:
     """Raise `MistakeError` if the coordinator's check has found a new loss in the plan's sections, or new keys that a
     role cannot take.
     """
-    unusable = [match for note in plan.notes if (match := _UNUSABLE.search(note))]
     losing = [one for one in plan.effects if one.losses and plan.sections]
-    if plan.is_empty or not (unusable or losing):
+    if plan.is_empty or not (plan.unusable or losing):
         return
     before = [_check_stored(console, one) for one in {plan.prefix, *(effect.prefix for effect in plan.effects)}]
     lost = [loss for one in before if one.sites for loss in one.sites.losses or ()]
@@ -65,9 +58,8 @@ def check_effects(console: session.Session, plan: kv_changes.Plan) -> None:
             "\n  ".join(("nothing was written, because a section replaces these mappings as a whole:", *lines)),
             hint="to keep the entries, repeat them in the section; to drop them, give the mapping the tag !override",
         )
-    warnings = (text for one in before for text in one.warnings or ())
-    known = {_SIZE.sub("", match[1]) for match in map(_UNUSABLE.search, warnings) if match}
-    if lines := [match[0] for match in unusable if _SIZE.sub("", match[1]) not in known]:
+    known = {(one.prefix, one.code, one.keys) for checked in before for one in kv_checks.list_unusable(checked)}
+    if lines := [one.message for one in plan.unusable if (one.prefix, one.code, one.keys) not in known]:
         listed = wording.listing(lines, kv_checks.NAMED, separator="\n  ")
         raise MistakeError(
             f"nothing was written, because a role cannot take these keys:\n  {listed}",

@@ -15,7 +15,7 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
 
-POLL_S: Final = 0.5  # while the coordinator cannot wait for the next event
+POLL_S: Final = 0.5
 OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
 RETURN_S: Final = 10.0  # for which a command waits until the programs have the earlier values
 _UNCONFIRMED: Final = {
@@ -52,9 +52,7 @@ def read(console: session.Session, folder: str) -> staged_changes.Change | None:
 
 
 def find_last(console: session.Session, prefix: str, **query: bool) -> staged_changes.Found:
-    """Look for the last change of some keys. The result is empty if the token may not read it. A coordinator of 0.12.0
-    rejects the request outside an owned folder, and does not know `key`.
-    """
+    """Look for the last change of some keys. The result is empty if the token may not read it."""
     try:
         return console.client().call(key_requests.get("staged", {"prefix": prefix, **query})).as_(staged_changes.Found)
     except errors.TiercastError as error:
@@ -245,12 +243,10 @@ def _read_states(
         else:
             raise errors.UnknownOutcomeError("the coordinator no longer knows the change", hint="run the command again")
         yield known
-        if not index and known.state == staged_changes.RUNNING:
-            console.sleep(POLL_S)
 
 
 def _read_through_outages(console: session.Session, folder: str, index: str, wait_s: float) -> staged_changes.Found:
-    """With an `index`, the coordinator responds when the change has advanced. One of release 0.12.0 gives no index."""
+    """With an `index`, the coordinator responds when the change has advanced."""
     deadline, waiting = console.clock.monotonic() + OUTAGE_S, {"index": index, "wait": f"{max(wait_s, 0.1):.1f}s"}
     ask = key_requests.get("staged", {"prefix": folder, **(waiting if index else {})})
     while True:

@@ -10,10 +10,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from tiercast import errors, transport
+from tiercast import transport
 from tiercast.api import readers
 from tiercast.common import limits, wording
-from tiercast.connection import api_client
 from tiercast.settings import reports
 from tiercast_cli.console import session
 from tiercast_core.settings import settings_fallback, settings_turns
@@ -49,7 +48,6 @@ class Turns[V: settings_turns.Values]:
         self._console, self._api = console, api
         self.name = name or name_program(words).encode(errors="replace").decode()[: limits.NAME_CHARACTERS]
         self._command = "" if name else _digest_command(words)
-        self._has_warned = False
         self._lock = threading.Lock()
         self._taker: settings_turns.TurnTaker[V] | None = None
         self._reporter: reports.Reporter | None = None
@@ -108,17 +106,7 @@ class Turns[V: settings_turns.Values]:
     def send(self, ack: readers.Ack) -> float:
         with self._lock:
             turn = self._taker.describe(time.monotonic()) if self._taker else readers.Turn(name=self.name)
-        try:
-            acked = reports.post_ack(self._api, msgspec.structs.replace(ack, turn=turn))
-        except errors.TiercastError as error:
-            if api_client.code_of(error) != errors.UsageError.code:
-                raise
-            acked = reports.post_ack(self._api, msgspec.structs.replace(ack, turn=turn.for_agent()))
-            if turn.phase == "asking" and not self._has_warned:
-                self._has_warned = True
-                self._console.message(
-                    "warning: the coordinator is too old to keep the turn of a replica that is stopped"
-                )
+        acked = reports.post_ack(self._api, msgspec.structs.replace(ack, turn=turn))
         with self._lock:
             if self._taker is not None:
                 self._taker.on_decision(turn, acked.turn or readers.TurnDecision())

@@ -178,18 +178,6 @@ def test_a_rejection_is_reported_with_its_exit_code(cli: terminal.Terminal, prob
     assert (done.exit, done.stderr.startswith(f"error: {problem.detail}")) == (code, True)
 
 
-def test_a_coordinator_of_the_previous_release_gets_a_transaction_and_the_command_says_so_once(
-    cli: terminal.Terminal,
-) -> None:
-    cli.system.answers[Verb.KV_STAGE] = base.Problem("syntax", "invalid request body")
-    cli.system.answers[Verb.KV_TXN] = kv.Done(revision=50)
-    done = cli.run("kv", "put", "k", "v")
-    assert (done.exit, done.out, done.stderr.count("note:")) == (0, "revision 50\n", 1)
-    assert cli.system.request(Verb.KV_TXN).success == (kv.Operation(op="put", key="k", value="v"),)
-    cli.system.answers[Verb.KV_USAGE] = msgspec.structs.replace(fake_mic_kv.GOOD[Verb.KV_USAGE], decides_stages=True)
-    assert cli.run("kv", "put", "k", "v").exit == 64
-
-
 def test_an_explicit_timeout_begins_when_a_staged_change_should_have_ended(cli: terminal.Terminal) -> None:
     stages = (staged_changes.Stage(selector="rest"),)
     running = staged_changes.Change(prefix="/kv/app/", id="1", stages=stages, waits_for="an answer from till")

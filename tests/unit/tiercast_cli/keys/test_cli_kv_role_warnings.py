@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from coordinator.settings import role_checks
 from tests.support import builders, mic_world, site_world
 from tiercast.api import base
 from tiercast.common import limits
@@ -86,6 +87,21 @@ async def test_a_stored_collision_blocks_no_other_change(world):
     done = await dry_run(world, "tax: 19")
     assert (done.exit, "would both set" in done.stderr) == (0, True)
     assert (await dry_run(world, "db-port: 2")).exit == 3
+
+
+async def test_the_rejection_does_not_depend_on_the_wording_or_the_number_of_warnings(world, monkeypatch):
+    monkeypatch.setattr(role_checks, "_format_warning", lambda _warning, _group: "reworded")
+    monkeypatch.setattr(role_checks, "WARNINGS", 1)
+    for key in ("till/a_b", "till/a/b"):
+        await world.tiercast("kv", "put", key, "1")
+    assert [(await dry_run(world, text)).exit for text in ("tax: 19", CITIES)] == [0, 3]
+
+
+async def test_the_warnings_of_a_coordinator_without_codes_still_reject_only_new_faults(world, monkeypatch):
+    describe = role_checks.Check._describe
+    monkeypatch.setattr(role_checks.Check, "_describe", lambda *given: (describe(*given)[0], msgspec.UNSET))
+    await world.tiercast("kv", "put", "till/logo", "x" * settings_variables.VARIABLE_BYTES)
+    assert [(await dry_run(world, text)).exit for text in ("tax: 19", CITIES)] == [0, 3]
 
 
 async def test_a_folder_that_is_too_large_to_check_is_still_applied(world, monkeypatch):
