@@ -1,8 +1,8 @@
 """Creates, lists, renews and revokes API tokens and login tokens.
 
-A token is shown when it is created, and only its hash is stored. Every token expires and has at most the role of
-its account. A token's scopes cannot exceed those of the token that created it. Expired tokens are deleted when
-space is needed.
+A token is shown when it is created, and only its hash is stored. Every token expires, at a fixed time or after a
+lifetime without use, and has at most the role of its account. A token's scopes cannot exceed those of the token that
+created it. Expired tokens are deleted when space is needed.
 """
 
 import msgspec
@@ -38,6 +38,7 @@ class TokenOptions(msgspec.Struct, frozen=True):
     groups: tuple[str, ...] = ()
     """For a single sign-on session, the user's groups that determine the session's rights."""
     has_certificate: bool = False
+    has_fixed_end: bool = True
 
 
 def validate_ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
@@ -87,7 +88,7 @@ async def build_token(
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
-        wanted.groups, wanted.has_certificate,
+        wanted.groups, wanted.has_certificate, wanted.has_fixed_end,
     )  # fmt: skip
     return (
         record,
@@ -133,6 +134,7 @@ def issued_response(record: accounts.TokenRecord, token: tokens.Token) -> api_pe
         role=record.rank.label,
         expires=record.expires,
         scopes=tuple(map(str, record.scopes)),
+        renewed_by_use=record.is_renewed_by_use or msgspec.UNSET,
     )
 
 
@@ -152,7 +154,9 @@ async def create(
         )
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     token_scopes = _scopes_for_new_token(request.scopes, caller.person)
-    ttl_s = validate_ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S)
+    ttl_s = validate_ttl(
+        limits.TOKEN_TTL_S if request.ttl_s is msgspec.UNSET else request.ttl_s, limits.TOKEN_TTL_MAX_S
+    )
     note = stored_accounts.validate_note(request.note)
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.lock_for_change():
@@ -173,7 +177,17 @@ async def create(
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
-        wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note, has_certificate=bool(public))
+        has_fixed_end = request.ttl_s is not msgspec.UNSET or bool(public)  # no use can extend a certificate
+        wanted = TokenOptions(
+            person,
+            accounts.Kind.API,
+            ttl_s,
+            rank,
+            token_scopes,
+            note,
+            has_certificate=bool(public),
+            has_fixed_end=has_fixed_end,
+        )
         record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         if added is not None:
@@ -282,14 +296,14 @@ async def list_tokens(
     domain = "" if everywhere else stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     wall = ctx.clock.wall()
     result = await accounts.tokens_of(ctx.store, domain, request.name)
-    ordered = sorted(result, key=lambda token: (token.domain, token.name, token.made))
+    ordered = sorted(result, key=lambda token: (token.domain, token.name, token.created or token.made))
     return api_people.TokensView(tuple(_view(token, wall) for token in ordered))
 
 
 def _view(token: accounts.TokenRecord, wall: float) -> api_people.TokenView:
     return api_people.TokenView(
         token.id, token.name, token.domain, token.rank.label, str(token.kind), tuple(map(str, token.scopes)),
-        _note(token), token.made, token.by, token.expires, token.is_expired(wall),
+        _note(token), token.created or token.made, token.by, token.expires, token.is_expired(wall),
     )  # fmt: skip
 
 

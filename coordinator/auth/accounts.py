@@ -165,7 +165,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     rank: Rank
     """The access role that the token currently grants."""
     made: float
-    """When the token was created, as Unix time."""
+    """When the token was created or last renewed, as Unix time."""
     domain: str = ""
     kind: Kind = Kind.FIRST
     expires: float = 0.0
@@ -182,6 +182,10 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     """For a single sign-on session, the user's groups that grant the session its rights."""
     has_certificate: bool | None = None
     """Whether a client certificate was issued for the token, or None if a release before 0.9.0 wrote the record."""
+    has_fixed_end: bool | None = None
+    """Whether the token expires even while it is in use, or None if a release before 0.14.0 wrote the record."""
+    created: float = 0.0
+    """When the token was created, once a renewal has moved `made`."""
 
     @property
     def key(self) -> bytes:
@@ -211,7 +215,24 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
 
     def renewed(self, wall: float) -> TokenRecord:
         """Return a copy of the record that is valid for its original lifetime from now on."""
-        return msgspec.structs.replace(self, made=wall, expires=wall + self.expires - self.made)
+        expires = wall + self.expires - self.made
+        return msgspec.structs.replace(self, made=wall, expires=expires, created=self.created or self.made)
+
+    @property
+    def is_renewed_by_use(self) -> bool:
+        """Whether the token expires only after a whole lifetime without use. A record that does not say so may have
+        been given the default lifetime on purpose, so it is renewed only if the token can change nothing.
+        """
+        if self.has_fixed_end is not None:
+            return not self.has_fixed_end
+        has_default_lifetime = round(self.expires - self.made) == limits.TOKEN_TTL_S
+        return self.kind is Kind.API and has_default_lifetime and self._can_only_read()
+
+    def _can_only_read(self) -> bool:
+        others = [scope for scope in self.scopes if scope.area != scopes.REVEAL]
+        if any(scope.adds_rights for scope in others):
+            return False
+        return self.rank is Rank.VIEWER or (bool(self.scopes) and not any(scope.writes for scope in others))
 
     def is_expired(self, wall: float) -> bool:
         return bool(self.expires) and wall >= self.expires

@@ -38,6 +38,7 @@ ADDING = frozenset({"exec", "backup", "secrets", DEPLOY, SCHEMA, REVEAL})
 READ, WRITE = "r", "rw"
 
 _AREA = re.compile(r"[a-z]{1,32}", re.ASCII)
+_MISTYPED_ACCESS = re.compile(r":[^/:]+\Z|\A(ro|read|read-?only)\Z")
 _APPLICATION = re.compile(rf"(?!default\Z)[A-Za-z][A-Za-z0-9_-]{{0,{limits.NAME_CHARACTERS - 1}}}", re.ASCII)
 
 
@@ -109,11 +110,13 @@ def parse(text: str) -> Scope:
     if prefix in RANKED.get(area, ()) and access != READ:
         return Scope(area, prefix)
     # A mistyped access, as in `kv:ro` or `kv:app/:read`, must not become a prefix that the token can write.
+    is_mistyped = not access and _MISTYPED_ACCESS.search(rest) is not None
     if area == "kv" and prefix and (access or prefix.endswith("/")):
         prefix = key_names.absolute(prefix)
     is_valid = _AREA.fullmatch(area) is not None and len(prefix.encode(errors="replace")) <= limits.STORE_KEY_BYTES
     if (
         not is_valid
+        or is_mistyped
         or (prefix and (area not in KEYED or prefix.startswith("/") != (area == "kv")))
         or not prefix.isprintable()
     ):

@@ -49,6 +49,8 @@ class Issued(msgspec.Struct, frozen=True, kw_only=True):
     ca_pem: str | msgspec.UnsetType = msgspec.UNSET
     account_added: bool | msgspec.UnsetType = msgspec.UNSET
     """Present if the request has also added the token's account, as it does for the scope `deploy:NAME`."""
+    renewed_by_use: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present if using the token postpones its expiry."""
 
     def __repr__(self) -> str:
         return f"Issued({self.id!r})"
@@ -149,7 +151,8 @@ class CreateToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     name: str = ""
     """The name of the account. The default is the caller's own account."""
     domain: str = ""
-    ttl_s: float = limits.TOKEN_TTL_S
+    ttl_s: float | msgspec.UnsetType = msgspec.UNSET
+    """A fixed lifetime. By default, the token expires after 90 days without use, or with its certificate."""
     role: str = ""
     """The highest access role that the token may have. The default is the account's access role."""
     scopes: tuple[str, ...] = ()

@@ -242,9 +242,7 @@ def token() -> None:
 @click.option(
     "--ttl",
     type=options.Duration(),
-    default="90d",
-    show_default=True,
-    help="Make the token expire after this time.",
+    help="Make the token expire after this time, even while it is in use [default: after 90 days without use].",
 )
 @click.option(
     "--role",
@@ -280,7 +278,7 @@ def create(  # noqa: PLR0913 one parameter per option
     *,
     name: str | None,
     domain: str,
-    ttl: float,
+    ttl: float | None,
     role: str,
     scopes: tuple[str, ...],
     note: str,
@@ -293,7 +291,9 @@ def create(  # noqa: PLR0913 one parameter per option
     NAME is added as a service account.
     """
     console = session.current()
-    body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
+    body: dict[str, object] = {"name": name or "", "domain": domain, "role": role, "scopes": scopes, "note": note}
+    if ttl is not None:
+        body["ttl_s"] = ttl
     if folder is not None:
         body["request_pem"] = program_files.signing_request(folder)
     answer = console.post(TOKENS, body)
@@ -305,9 +305,10 @@ def create(  # noqa: PLR0913 one parameter per option
     if issued.account_added:
         console.message(f"added the service account {issued.name} with the role {issued.role}")
     scope_text = ", ".join(issued.scopes) or "all operations of that role"
+    end = "after 90 days without use" if issued.renewed_by_use else f"at {printing.format_time(issued.expires)}"
     console.message(
         f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {scope_text}). "
-        f"The token expires at {printing.format_time(issued.expires)} and is not shown again."
+        f"The token expires {end} and is not shown again."
     )
     console.message(f"  To use the token, put it in the environment variable {session.TOKEN}.")
     if folder is not None:

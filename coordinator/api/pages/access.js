@@ -34,10 +34,10 @@ function accountForm(draw) {
 
 function tokenForm(draw) {
   const [name, domain, scopes] = [textInput({ required: true }), textInput(), textInput({ placeholder: "cfg:r kv:app/:rw" })];
-  const days = h("input", { type: "number", min: 1, max: 366, value: 90, required: true });
-  return form("Create token", [field("Account", name), field("Domain", domain, OWN_DOMAIN), field("Lifetime in days", days),
+  const days = h("input", { type: "number", min: 1, max: 366 });
+  return form("Create token", [field("Account", name), field("Domain", domain, OWN_DOMAIN), field("Lifetime in days", days, "Leave this empty for a token that expires after 90 days without use."),
     field("Scopes", scopes, "Leave this empty to allow everything that the account may do.")], async (result) => {
-    const body = { name: name.value.trim(), domain: domain.value.trim(), ttl_s: days.valueAsNumber * DAY_S, scopes: scopes.value.split(/[\s,]+/).filter(Boolean) };
+    const body = { name: name.value.trim(), domain: domain.value.trim(), ttl_s: days.value ? days.valueAsNumber * DAY_S : undefined, scopes: scopes.value.split(/[\s,]+/).filter(Boolean) };
     const issued = await send("POST", `${ADMIN}/access/tokens`, body);
     show(result, h("p", {}, `Copy the token for ${issued.name} now. It is not shown again.`), copyable(issued.token));
     await draw().catch(() => null); // an error must not replace the only display of the token

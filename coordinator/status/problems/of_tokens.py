@@ -1,4 +1,5 @@
-"""Finds the tokens that are about to expire although a client still depends on them, and exports every token's expiry.
+"""Renews the tokens that their use keeps valid, finds the others that are about to expire although a client still
+depends on them, and exports every token's expiry.
 
 The uses are stored, so that a new leader knows about a client that runs only once a month. A site relay checks its
 clients without the coordinator, even while offline, so a token is in use for as long as a relay lists it.
@@ -7,14 +8,19 @@ clients without the coordinator, even while offline, so a token is in use for as
 import collections
 import contextlib
 import datetime as dt
+import math
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 
+import anyio
+
+from coordinator.accounts import accounts as stored_accounts
 from coordinator.auth import accounts
 from coordinator.keys import relay_grants
 from coordinator.request import context
 from coordinator.state import token_table
 from coordinator.status.problems import saving
+from tiercast import errors
 from tiercast.api import measurements, problems
 from tiercast_core.support import metric_catalogue
 
@@ -25,6 +31,7 @@ EXPIRED_S = 7 * DAY_S  # the expiry must not resolve the problem
 IN_USE_S = 35 * DAY_S  # covers a monthly job
 HANDOVER_S = 3600.0  # for the clients to change to a successor
 SAVE_S = 3600.0  # a failover loses at most this much of a token's last use
+RENEW_S = 3600.0  # between the renewals of a token that is in use
 
 _Uses = Mapping[str, token_table.TokenUse]
 
@@ -70,6 +77,32 @@ async def save_uses(ctx: context.RequestContext) -> None:
     await stored.store.save(ctx, wanted)
 
 
+async def renew_used(ctx: context.RequestContext) -> None:
+    """Let the lifetime of each token that its use keeps valid begin at its last use. The next call repeats a failed
+    write.
+    """
+    table, wall = ctx.component(token_table.TokenTable), ctx.clock.wall()
+    uses = dict(table.uses)
+    used = (table.records[token] for token in uses if token in table.records)
+    due = [record for record in used if _needs_renewal_by_use(record, uses[record.id], wall)]
+    if not due or not ctx.is_writable:
+        return
+    listed = relay_grants.listed_tokens(ctx.state.expanded)
+    if not (due := [record for record in due if not table.has_certificate(record, listed)][: saving.AT_ONCE]):
+        return
+    with anyio.move_on_after(saving.LOCK_S) as waiting, contextlib.suppress(errors.TiercastError):
+        async with ctx.lock_for_change():
+            waiting.deadline = math.inf
+            stored = set(await accounts.tokens_of(ctx.store))  # the copy may not show a revocation yet
+            if renewed := [one.renewed(uses[one.id].last) for one in due if one in stored]:
+                await ctx.commit(context.Change(tuple(stored_accounts.put_operations(*renewed)), ctx.state))
+
+
+def _needs_renewal_by_use(record: accounts.TokenRecord, use: token_table.TokenUse, wall: float) -> bool:
+    is_due = use.last >= record.made + RENEW_S or (use.last > record.made and record.expires - wall < NOTICE_S)
+    return is_due and record.is_renewed_by_use and not record.is_expired(wall)
+
+
 def find_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]:
     table, wall = ctx.component(token_table.TokenTable), ctx.clock.wall()
     table.update_uses(wall)
@@ -77,10 +110,13 @@ def find_problems(ctx: context.RequestContext) -> Iterator[problems.OpenProblem]
         return
     listed = relay_grants.listed_tokens(ctx.state.expanded)
     for record in _needing_renewal(table.records.values(), table.uses, listed, wall):
+        has_certificate = table.has_certificate(record, listed)
         is_expired, use = record.is_expired(wall), table.uses.get(record.id)
+        if use and not has_certificate and _needs_renewal_by_use(record, use, wall):
+            continue
         usage = "a site relay lists it in `etcd_tokens`" if record.id in listed else ""
         usage = usage or f"it was last used on {_format_time(use.last if use else wall)[:10]}"
-        advice, command = _remedy(ctx, record, has_certificate=table.has_certificate(record, listed))
+        advice, command = _remedy(ctx, record, has_certificate=has_certificate)
         yield problems.OpenProblem(
             f"{problems.TOKEN}/{record.id}",
             problems.TOKEN,
@@ -127,7 +163,7 @@ def _is_expiring(record: accounts.TokenRecord, wall: float) -> bool:
 
 def _remedy(ctx: context.RequestContext, record: accounts.TokenRecord, *, has_certificate: bool) -> tuple[str, str]:
     """Return the end of the problem's cause, and its command."""
-    ttl = ["--ttl", f"{round((record.expires - record.made) / DAY_S)}d"]
+    ttl = [] if record.is_renewed_by_use else ["--ttl", f"{round((record.expires - record.made) / DAY_S)}d"]
     if record.kind is accounts.Kind.LOGIN:
         return "", shlex.join(["tiercast", "login", _account(ctx, record), *ttl])
     if record.is_expired(ctx.clock.wall()):

@@ -104,4 +104,5 @@ async def reconcile(ctx: context.RequestContext) -> float:
         },
     )
     await of_tokens.save_uses(ctx)
+    await of_tokens.renew_used(ctx)
     return max(TICK_S, len(ctx.convergence.targets) / SERVERS_PER_SECOND)

@@ -6,7 +6,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.auth import accounts
+from coordinator.auth import accounts, scopes
 from coordinator.state import token_table
 from coordinator.status.problems import of_tokens, tracking
 from tests.support import people_world
@@ -177,3 +177,59 @@ async def test_a_token_cannot_renew_one_that_it_could_not_create():
         assert await system.renew(await system.create(scopes=("kv:app/:rw",)), token=limited) == "not_allowed"
         assert await system.renew(await system.create(scopes=("kv:app/:r",)), token=limited) == ""
         assert await system.renew(system.world.token.text) == "refused"
+
+
+async def is_accepted(system, token):
+    return (await system.world.ask(system.mic, Verb.WHOAMI, token=token))[0] == ""
+
+
+async def test_a_default_token_expires_only_after_90_days_without_use():
+    async with running() as system:
+        token, fixed = await system.world.new_token(system.mic, "shop"), await system.create()
+        created = system.world.clock.wall()
+        await system.use(fixed, DAY_S)
+        for _ in range(3):
+            assert await system.use(token, 88 * DAY_S) == []
+        assert not await is_accepted(system, fixed)
+        _code, view = await system.world.ask(system.mic, Verb.TOKENS, people.ListTokens(name="shop"))
+        (listed,) = (one for one in view["tokens"] if one["id"] == id_of(token))
+        assert (listed["made"], listed["expires"]) == (created, system.world.clock.wall() + 90 * DAY_S)
+        await system.problems(90 * DAY_S)
+        assert not await is_accepted(system, token)
+
+
+async def test_a_default_token_with_a_certificate_keeps_its_end_and_its_warning():
+    async with running() as system:
+        token = await system.world.new_token(system.mic, "shop", request_pem=REQUEST)
+        assert await system.use(token, 80 * DAY_S) == [("warning", "tiercast admin token renew DIR")]
+
+
+async def test_a_renewal_by_use_does_not_restore_a_revoked_token():
+    async with running() as system:
+        token = await system.world.new_token(system.mic, "shop")
+        await system.problems(DAY_S)
+        record = system.table.records[id_of(token)]
+        await system.world.ask(system.mic, Verb.TOKEN_REVOKE, people.RevokeToken(record.id))
+        await system.problems()
+        system.table.records[record.id] = record
+        system.table.uses[record.id] = token_table.TokenUse(record.made, record.made + DAY_S)
+        await of_tokens.renew_used(system.mic.ctx)
+        assert not await is_accepted(system, token)
+
+
+@pytest.mark.parametrize(
+    ("kind", "role", "texts", "days", "is_renewed"),
+    [
+        ("api", "viewer", (), 90, True),
+        ("api", "operator", ("kv:app/:r", "reveal:app/"), 90, True),
+        ("api", "operator", (), 90, False),
+        ("api", "operator", ("kv:app/:r", "kv:jobs/:rw"), 90, False),
+        ("api", "viewer", ("cfg:r", "deploy:shop"), 90, False),
+        ("api", "viewer", (), 30, False),
+        ("login", "viewer", (), 90, False),
+    ],
+)
+def test_use_renews_the_token_of_an_earlier_release_only_if_it_can_only_read(kind, role, texts, days, is_renewed):
+    rank, own = accounts.rank(role), tuple(map(scopes.parse, texts))
+    record = accounts.TokenRecord("t", "", "shop", rank, 0.1, "", accounts.Kind(kind), 0.1 + days * DAY_S, own)
+    assert record.is_renewed_by_use == is_renewed
