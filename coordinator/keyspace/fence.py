@@ -2,7 +2,8 @@
 
 Every transaction with a folder guard is conditional on the revision of one key, the fence. After the fence has been
 written again, an earlier transaction of that kind has either been committed or never will be. Any other write that has
-entered the store's log by then lies before the fence.
+entered the store's log by then lies before the fence. A transaction that has only missed the fence is sent again,
+because its folder is still held.
 """
 
 from collections.abc import Awaitable, Callable

@@ -64,7 +64,7 @@ class Branches(msgspec.Struct, frozen=True):
     ignores_quota: bool = False
     """Whether the transaction restores earlier keys, which must work when the quota is full."""
     is_guarded: bool = False
-    """Whether the transaction's folder is held."""
+    """Whether the transaction's folder is held. Its success branch is then conditional on the fence."""
 
 
 class Publisher(Protocol):
@@ -324,11 +324,10 @@ class Keyspace:
     async def _commit_fenced(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
         await self.load_schemas()
         async with self._lock:
-            condition = commands.compare_absent(keys.TERM) if hold.is_broken else await self.fence.condition()
+            compare = (commands.compare_absent(keys.TERM),) * hold.is_broken + arguments.compare
             try:
                 result = await self._commit_in_slot(
-                    msgspec.structs.replace(arguments, compare=(condition, *arguments.compare), is_guarded=True),
-                    request,
+                    msgspec.structs.replace(arguments, compare=compare, is_guarded=True), request
                 )
             except errors.UnknownOutcomeError, anyio.get_cancelled_exc_class():
                 self.fence.note_unknown_outcome(is_guarded=True)
@@ -372,7 +371,7 @@ class Keyspace:
                 self.leases.check_usable(lease)
             if request:
                 result = await self._run_at_most_once(arguments, request)
-            elif arguments.compare:
+            elif arguments.compare or arguments.is_guarded:
                 result = await self._run_branches(arguments, None)
             elif not (result := await self._commit_once((), arguments.success, ())).succeeded:
                 raise leadership.deposed_error()  # the only condition was that the term has not ended
@@ -405,8 +404,8 @@ class Keyspace:
         fingerprint = _fingerprint(arguments) if is_repeatable else b""  # a repetition gets other records
         if arguments.author.is_purge:  # it must not pass as the repetition of an ordinary deletion
             fingerprint += b"purge"
-        return Branches(
-            arguments.compare, arguments.success + success, arguments.failure + failure, fingerprint
+        return msgspec.structs.replace(
+            arguments, success=arguments.success + success, failure=arguments.failure + failure, fingerprint=fingerprint
         ), growth
 
     def _without_history(self, result: port.TxnResult, original: Branches, extended: Branches) -> port.TxnResult:
@@ -504,15 +503,15 @@ class Keyspace:
         branch needs a commit of its own, return None and the current values of the compared keys.
         """
         compared = tuple(dict.fromkeys(compare.key for compare in request.compare))
-        reads = (commands.read(keys.TERM), *map(commands.read, (marker.key,) if marker else ()))
+        own = (*_marker_is_absent(marker), *((await self.fence.condition(),) if request.is_guarded else ()))
+        reads = (commands.read(keys.TERM), *(commands.read(one.key) for one in own))
         needs_one_commit = (
             not any(isinstance(operation, commands.Put | commands.Delete) for operation in request.failure)
             and not marker
         )
         after = request.failure if needs_one_commit else tuple(map(commands.read, compared))
-        conditions = (*_marker_is_absent(marker), *request.compare)
         result = await self._commit_once(
-            conditions, _with_marker(request.success, marker, succeeded=True), (*reads, *after)
+            (*own, *request.compare), _with_marker(request.success, marker, succeeded=True), (*reads, *after)
         )
         if result.succeeded:
             return msgspec.structs.replace(result, responses=_user_responses(result, request.success)), {}
@@ -521,6 +520,8 @@ class Keyspace:
         self._check_term(result.responses[0])
         if marker is not None and (known := _item(result.responses[1])) is not None:
             return marker.result(known), {}
+        if request.is_guarded and not mvcc.evaluate_compare(_item(result.responses[len(own)]), own[-1]):
+            return await self._try_success_branch(request, marker)  # the fence has moved for another folder
         if needs_one_commit:
             return msgspec.structs.replace(result, responses=result.responses[len(reads) :]), {}
         results = dict(zip(compared, map(_item, result.responses[len(reads) :]), strict=True))

@@ -369,9 +369,8 @@ async def hold(
 ) -> AsyncIterator[HeldFolder]:
     """Hold a folder for one step, and then record the step's event, which is audited if there is a caller."""
     space = keyspace(ctx)
-    if (stored := space.owned.staged.get(folder)) and stored.is_running and stored.change.is_written:
-        space.fence.note_unknown_outcome()  # so that the hold waits until the history has every earlier write
     async with space.hold(folder) as commit:
+        await space.usage.catch_up(space.history.written)  # going back must see every later write in the history
         held = HeldFolder(ctx, (await site_changes.read_content(space, folder))[0], commit)
         yield held
     if held.event is not None:

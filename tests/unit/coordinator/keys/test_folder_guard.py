@@ -156,3 +156,21 @@ async def test_a_hold_waits_for_a_started_put(world, monkeypatch):
         await anyio.wait_all_tasks_blocked()
         finishes[0](None)
     assert outcomes == [None, "held"]
+
+
+@pytest.mark.parametrize("key", ["", "one"])
+async def test_an_unknown_outcome_in_another_folder_does_not_fail_the_guard(world, monkeypatch, key):
+    fence = world.served.ctx.kv.fence
+    read_condition = fence.condition
+
+    async def read_outdated_condition():
+        monkeypatch.setattr(fence, "condition", read_condition)
+        condition = await read_condition()
+        fence.note_unknown_outcome()
+        await fence.settle(every_write=True)
+        return condition
+
+    monkeypatch.setattr(fence, "condition", read_outdated_condition)
+    request = kv.Txn(folder=await world.guard(), success=owned_world.operations({"b": "1"}), request=key)
+    assert (await world.call(V.KV_TXN, request))["succeeded"]
+    assert await world.values("shop/") == {"a": "1", "b": "1"}
