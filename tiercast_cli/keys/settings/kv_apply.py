@@ -51,6 +51,7 @@ class _Input(NamedTuple):
 @click.command(
     epilog=options.examples(
         "tiercast kv apply base.yaml production.yaml shop/ --schema shop.schema.json --prune",
+        "sops decrypt production.env | tiercast kv apply - shop/ --yes",
         "tiercast kv apply base.yaml till/ --sites sites.yaml --prune --dry-run --detailed-exitcode",
         "tiercast kv apply base.yaml till/ --yes --stages label:ring=pilot,10%,rest --save-stages",
     )
@@ -63,6 +64,11 @@ class _Input(NamedTuple):
     metavar="NAME",
     multiple=True,
     help="In a file of Spring, also apply the documents for this profile. The option can be repeated.",
+)
+@click.option(
+    "--input-format",
+    type=click.Choice(["env", "properties", "toml", "yaml"]),
+    help="Read a FILE that is `-` or a pipe in this format. YAML, JSON and most .env files are recognized without it.",
 )
 @click.option("--schema", metavar="FILE", help="Give the folder this JSON Schema, which makes it an owned folder.")
 @click.option("--no-schema", is_flag=True, help="Remove the folder's own schema.")
@@ -102,19 +108,21 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     text = None if schema is None else msgspec.json.encode(kv_schema_file.read(schema)).decode()
     change = kv.SchemaChange(prefix=folder, text=text) if text or no_schema else None
     profiles = [one.strip() for listed in given.pop("profile", ()) for one in listed.split(",")]
-    layers = _read_layers(console, functools.partial(kv_file.read, profiles=profiles), source, folder, text or "")
+    files = _read_files(console, source, given.pop("input_format", None))
+    layers = _read_layers(console, functools.partial(kv_file.read, profiles=profiles), files, folder, text or "")
     if prune and layers.blank and len(source) > 1:
         raise errors.RefusedError(
             f"{layers.blank[0]} is empty, so --prune could delete the keys that it should contain",
             hint="leave out the file, or write {} into it",
         )
+    site_files = [_read_file(console, one) for one in site_files]
     sites = _read_layers(console, kv_sites_file.read, site_files, folder, text or "") if site_files else None
     if sites and sites.blank:
         raise errors.RefusedError(
             f"{sites.blank[0]} is empty, so --sites could remove the sections that it should contain",
             hint="leave out the file, or write {} into it",
         )
-    has_env_file = settings_formats.ENV in map(settings_formats.format_of_name, source)
+    has_env_file = settings_formats.ENV in (settings_formats.format_of_name(name) for name, _ in files)
     content = _Input(layers, sites, change, prefix, has_env_file)
     make_plan = functools.partial(_plan, console, folder, content, prune=prune)
     try:
@@ -147,13 +155,13 @@ def _check_arguments(
 def _read_layers(
     console: session.Session,
     read: Callable[[Sequence[tuple[str, str]]], kv_file.Layers],
-    files: Sequence[str],
+    files: Sequence[tuple[str, str]],
     folder: str,
     schema: str,
 ) -> kv_file.Layers:
     """Raises `InvalidError`, which quotes the files only if they are known not to contain a password."""
     try:
-        return read([_read_file(console, one) for one in files])
+        return read(files)
     except findings.InvalidError as error:
         may_quote = False
         with contextlib.suppress(errors.TiercastError):
@@ -279,6 +287,20 @@ def _read_schemas(console: session.Session, folder: str, change: kv.SchemaChange
 def to_folder(prefix: str) -> str:
     """Return the absolute name of a folder. It ends in a slash, so that `shop` does not include `shopping/`."""
     return key_names.absolute(prefix).removesuffix("/") + "/"
+
+
+def _read_files(console: session.Session, sources: Sequence[str], form: str | None) -> list[tuple[str, str]]:
+    """Return the name and the text of each file. The name of a pipe gets the suffix of its format."""
+    files = [_read_file(console, one) for one in sources]
+    is_pipe = [
+        one in {"-", "/dev/stdin"} or one.startswith("/dev/fd/") or pathlib.Path(one).is_fifo() for one in sources
+    ]
+    if form and not any(is_pipe):
+        raise errors.UsageError("--input-format applies only to a pipe", hint=f"end the name of the file in .{form}")
+    return [
+        (settings_formats.name_pipe(name, text, form) if is_renamed else name, text)
+        for (name, text), is_renamed in zip(files, is_pipe, strict=True)
+    ]
 
 
 def _read_file(console: session.Session, source: str) -> tuple[str, str]:

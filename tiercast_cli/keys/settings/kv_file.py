@@ -62,7 +62,9 @@ def read(files: Sequence[tuple[str, str]], profiles: Sequence[str] = ()) -> Laye
     contents, scalars = list[settings_formats.File](), dict[str, settings_keys.Node]()
     for name, text in files:
         contents.append(content := settings_formats.read(name, text, scalars))
-        scalars |= {own: one for own, one in content.documents[0].value.items() if isinstance(one.value, str)}
+        scalars |= {
+            own: one for own, one in content.documents[0].value.items() if not isinstance(one.value, dict | list)
+        }
     selection = spring_profiles.select([one.documents for one in contents], profiles)
     warnings, mistakes = [text for one in contents for text in one.warnings], dict[str, findings.Finding]()
     root = settings_keys.Node({}, "", positions.PositionNode(1, 1))

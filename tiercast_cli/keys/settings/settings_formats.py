@@ -13,7 +13,7 @@ import msgspec
 
 from tiercast.api import findings
 from tiercast_cli.console.output import findings as findings_output
-from tiercast_cli.keys.settings import line_formats, settings_keys, settings_size, spring_profiles, toml_text
+from tiercast_cli.keys.settings import env_file, line_formats, settings_keys, settings_size, spring_profiles, toml_text
 from tiercast_core.formats import document_stream, merge, positions
 
 ENV: Final = ".env"
@@ -26,7 +26,10 @@ _FOREIGN_LINE: Final = re.compile(rf"^(?:{_ASSIGNMENT.pattern}|{_HEADER.pattern}
 _LOST_TEXT: Final = re.compile(r"""^[^\s#][^\s"']*+(?:[ \t]++[^\s"'#][^\s"']*+)*+[ \t]++#[^\s#]""", re.MULTILINE)
 """A line such as `color: #ff0000`, of which YAML drops a part that a `.properties` file keeps."""
 _ODD_INDENT: Final = re.compile(r"^ *+[\xa0\u2000-\u200a\u202f\u3000][^\S\n]*+(?:-|\S+:)(?!\S)", re.MULTILINE)
-CONVERT: Final = "end the name in .env, .properties or .toml to match the format, or write YAML (`name: value`) or JSON"
+CONVERT: Final = (
+    "end the name in .env, .properties or .toml to match the format, give --input-format for a pipe, or write YAML "
+    "(`name: value`) or JSON"
+)
 
 
 class File(NamedTuple):
@@ -61,9 +64,9 @@ def read(file: str, text: str, earlier: Mapping[str, settings_keys.Node] = types
     except findings_output.InvalidError as error:
         if own:
             return own
-        raise failure or findings_output.InvalidError(
-            _explain_failure(file, text, named, list(error.findings)), {file: text}
-        ) from None
+        found = _explain_failure(file, text, named, list(error.findings))
+        is_foreign = not has_known_suffix(file) and any(one.hint == CONVERT for one in found)  # as from a decryption
+        raise failure or findings_output.InvalidError(found, {} if is_foreign else {file: text}) from None
     line = _find_foreign_line(result.documents[0], text, named)
     if own and (line or not _is_other_as_yaml(own, result, text)):
         return own
@@ -81,7 +84,7 @@ def _read_as_named(file: str, text: str, named: str, earlier: Mapping[str, setti
             raise findings_output.InvalidError([found], {file: text}) from None
     if named not in {ENV, ".properties"}:
         return None
-    entries = line_formats.read_env(file, text, earlier) if named == ENV else line_formats.read_properties(file, text)
+    entries = env_file.read(file, text, earlier) if named == ENV else line_formats.read_properties(file, text)
     return File(entries.documents, entries.warnings)
 
 
@@ -108,6 +111,13 @@ def format_of_name(file: str) -> str:
     name = pathlib.PurePath(file.lower())
     is_env = name.suffix not in _YAML_OR_JSON and "env" in name.name.split(".")
     return _BY_SUFFIX.get(name.suffix, ENV if is_env else "")
+
+
+def name_pipe(pipe: str, text: str, form: str | None) -> str:
+    """Return the name of a pipe with the suffix of its format, which is `form` or else recognized from the text."""
+    if not form and (format_of_name(pipe) or has_known_suffix(pipe) or not env_file.is_recognized(text)):
+        return pipe
+    return f"{pipe}.{form or 'env'}"
 
 
 def has_known_suffix(file: str) -> bool:

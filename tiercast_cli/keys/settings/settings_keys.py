@@ -1,12 +1,12 @@
 """Turns the content of settings files into keys, and finds the values that a program would not get as they are meant.
 
 Invariants: outside an owned folder, the keys do not depend on any schema. Inside, a scalar is respelled only if its own
-spelling would be misread. No warning or error quotes a value.
+spelling would be misread. No warning or error quotes a value, except to spell a `.env` entry that is no password.
 """
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -26,6 +26,8 @@ _BOOLEANS: Final = {
 _OTHER_TYPES: Final = re.compile(r"[-+]?0[0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9].*)?|[1-9][0-9]*(:[0-5]?[0-9])+")
 """A leading zero, a date, or a number in base 60."""
 _BARE_EXPONENT: Final = re.compile(r"[-+]?([0-9]+[eE][-+]?|[0-9.]+[eE])[0-9]+")
+_MAYBE_SECRET: Final = re.compile(r"pass|pw|secret|token|key|salt|hash|auth|cred|dsn|@", re.IGNORECASE)
+"""In a name or a value. It is wide, because a needless match only shortens a hint."""
 _NOT_YAML: Final = (".json", ".jsonc", ".toml")
 _FIELD_TYPES: Final[Mapping[type, set[str]]] = {bool: {"boolean"}, int: {"integer", "number"}, float: {"number"}}
 _RESPELLINGS: Final = (
@@ -56,6 +58,16 @@ _OTHER_ALTERNATIVE: Final = (
 )
 
 
+class Dispute(NamedTuple):
+    """Why an entry of a `.env` file has no certain value. It is a mistake, so only a stored value is accepted."""
+
+    texts: tuple[str, str]
+    """The values for python-dotenv and for Compose."""
+    message: str
+    advise: Callable[[bool], str]
+    """Returns the hint, given whether the value must be hidden."""
+
+
 class Node(NamedTuple):
     """A value of a file. A mapping or a list consists of further nodes."""
 
@@ -63,7 +75,8 @@ class Node(NamedTuple):
     file: str
     mark: positions.PositionNode
     includes: frozenset[str] = frozenset()
-    """The entries of a `.env` file whose values have become part of this one."""
+    """The entries of a `.env` file whose values have become part of this one. Each can include further entries."""
+    dispute: Dispute | None = None
 
     @property
     def text(self) -> str:
@@ -245,6 +258,7 @@ class Conversion:
 
     def settle_mistakes(self, stored: Mapping[str, str]) -> list[str]:
         """Add the mistakes to the errors if they would change the keys in `stored`. Return the others as warnings."""
+        self._settle_disputes(stored)
         changed = {name for name, text in self.texts.items() if stored.get(name) != text}
         affected = (
             changed
@@ -259,6 +273,15 @@ class Conversion:
                 warnings.append(wording.escape_line_breaks(f"{one.file}:{one.line}: {one.message}; {one.hint}"))
         del self.errors[limits.FINDINGS :]
         return warnings[: limits.FINDINGS]
+
+    def _settle_disputes(self, stored: Mapping[str, str]) -> None:
+        """Keep the meaning that is stored. New entries come first, because only so many mistakes are reported."""
+        disputes = {name: node.dispute for name, node in self.nodes.items() if node.dispute}
+        self.texts |= {name: stored[name] for name, dispute in disputes.items() if stored.get(name) in dispute.texts}
+        for name in sorted(disputes, key=lambda name: stored.get(name) == self.texts[name])[: limits.FINDINGS]:
+            dispute = disputes[name]
+            is_secret = name in self._secret_names or any(map(_MAYBE_SECRET.search, (name, *dispute.texts)))
+            self.mistakes[name] = self.nodes[name].to_error(dispute.message, dispute.advise(is_secret))
 
     def _is_one_value(self, node: Node, place: Place) -> bool:
         shape, is_owned = place.schema

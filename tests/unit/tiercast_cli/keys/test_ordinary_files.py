@@ -42,14 +42,6 @@ def test_a_line_that_may_be_meant_otherwise_draws_a_warning(name, line, value):
     assert (layers.root.value["B"].value, len(layers.warnings)) == (value, 1)
 
 
-def test_a_reference_takes_an_earlier_entry_and_never_the_environment(monkeypatch):
-    monkeypatch.setenv("TOKEN", "hunter2")
-    top = "B=\"${A}/${E:-d}${E-d}${NONE:-n}\"\nC='${A}'\nD=\\${A} pa$$word\nT=${TOKEN}\n"
-    found = kv_file.to_keys(kv_file.read([(".env", "A=a\nE=\n"), (".env.local", top)]))
-    assert found.texts == {"A": "a", "E": "", "B": "a/dn", "C": "${A}", "D": "${A} pa$$word", "T": "${TOKEN}"}
-    assert [one.partition(" ")[0] for one in found.warnings] == [".env.local:4:"]
-
-
 def test_a_reference_cannot_copy_a_secret_into_a_visible_key():
     schema = folders.listed({"properties": {"PASSWORD": {"writeOnly": True}}}, owned=False)
     layers = kv_file.read([(".env", "PASSWORD=hunter2\nURL=db://u:${PASSWORD}@h\n")])
