@@ -4,6 +4,7 @@ import platform
 
 import click
 import msgspec
+lazy from click import shell_completion
 
 from tiercast_cli.console import exits, session
 from tiercast_cli.console.output import printing
@@ -29,8 +30,6 @@ def completion(shell: str) -> int:
 
     To enable completion in bash, run: eval "$(tiercast completion bash)"
     """
-    from click import shell_completion  # noqa: PLC0415 nothing else needs it
-
     console = session.current()
     root = click.get_current_context().find_root()
     kind = shell_completion.get_completion_class(shell)

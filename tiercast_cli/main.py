@@ -12,7 +12,8 @@ import os
 import pathlib
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
+lazy from importlib import metadata
 
 import click
 import msgspec
@@ -22,9 +23,8 @@ from tiercast.common import redaction, settings
 from tiercast.connection import api_client
 from tiercast_cli.console import exits, session, short_help, streams
 from tiercast_core.host import own_packages
-
-if TYPE_CHECKING:
-    import importlib.metadata
+lazy from tiercast_cli.console import file_completion, ownership, token_rights, usage_errors, usage_hints
+lazy from tiercast_cli.console.output import findings
 
 ENTRY_POINTS = "tiercast.commands"
 TRACE = "TIERCAST_TRACE"
@@ -263,7 +263,7 @@ class Commands(click.Group):
                     formatter.write_dl(rows)
 
 
-def _user_entry_point(name: str) -> importlib.metadata.EntryPoint | None:
+def _user_entry_point(name: str) -> metadata.EntryPoint | None:
     """Return the command that the user's own package provides under this name, if it may have that name."""
     return None if name in FIRST_RELEASE else own_packages.find(_entry_points(), name, builtin=False)
 
@@ -289,13 +289,11 @@ def _help_entry(name: str, *, is_own: bool) -> tuple[str, str]:
     return COMMANDS[name].section, COMMANDS[name].summary + aliases
 
 
-def _entry_points() -> Iterable[importlib.metadata.EntryPoint]:
-    import importlib.metadata  # noqa: PLC0415 25 ms that the most frequent commands do not need
-
-    return importlib.metadata.entry_points(group=ENTRY_POINTS)
+def _entry_points() -> Iterable[metadata.EntryPoint]:
+    return metadata.entry_points(group=ENTRY_POINTS)
 
 
-def load_plugin(name: str, entry_points: Iterable[importlib.metadata.EntryPoint]) -> click.Command | None:
+def load_plugin(name: str, entry_points: Iterable[metadata.EntryPoint]) -> click.Command | None:
     """Load the command that another package provides under this name, or return None if no package does. Raises
     `UsageError` if the command's entry point cannot be imported.
     """
@@ -351,8 +349,6 @@ def main() -> NoReturn:
     streams.repair()
     console = session.here()
     if "_TIERCAST_COMPLETE" in console.environment:
-        from tiercast_cli.console import file_completion  # noqa: PLC0415 only the shell needs it
-
         file_completion.register()
     sys.exit(run(sys.argv[1:], console))
 
@@ -375,7 +371,6 @@ def _keeping_owner(arguments: Sequence[str], console: session.Session) -> contex
     words = tuple(arguments[:2])
     if os.geteuid() != 0 or not _MAY_WRITE_TO_SERVER.intersection(words[:1]) or words in _WITHOUT_HAND_OVER:
         return contextlib.nullcontext()
-    from tiercast_cli.console import ownership, usage_hints  # noqa: PLC0415 only these commands need them
 
     directory = usage_hints.given_directory(arguments) or settings.variable(console.environment, "TIERCAST_DIR")
     return ownership.kept(pathlib.Path(directory or settings.Settings().dir), is_new=words == ("server", "restore"))
@@ -432,7 +427,6 @@ def _report_usage_error(console: session.Session, error: click.ClickException, a
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         console.message(error.format_message())
         return exits.Exit.USAGE
-    from tiercast_cli.console import usage_errors  # noqa: PLC0415 only where something was mistyped
 
     message, hint = usage_errors.explain(error, root, arguments)
     console.message(f"error: {message}")
@@ -452,21 +446,14 @@ def _report_os_error(console: session.Session, error: OSError) -> int:
 
 
 def _report_tiercast_error(console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()) -> int:
-    if error.code in {"invalid", "refused"}:
-        from tiercast_cli.console.output import findings  # noqa: PLC0415 only where a document was read, which loaded it
-
-        if isinstance(error, findings.InvalidError):
-            console.message(findings.lines(error.findings, error.texts))
-            console.message(error.message)
-            return exits.of_code(error.code)
+    if error.code in {"invalid", "refused"} and isinstance(error, findings.InvalidError):
+        console.message(findings.lines(error.findings, error.texts))
+        console.message(error.message)
+        return exits.of_code(error.code)
     console.message(f"error: {error.message}")
     if error.hint:
-        from tiercast_cli.console import usage_hints  # noqa: PLC0415 only where something went wrong
-
         hint = usage_hints.add_dir_option(error.hint, arguments)
         if isinstance(error, api_client.ProblemError) and error.problem.code in {"conflict", "refused", "not_found"}:
-            from tiercast_cli.console import token_rights  # noqa: PLC0415 as above
-
             hint = token_rights.annotate_hint(console, hint)
         console.message(f"  hint: {hint}")
     if isinstance(error, api_client.ProblemError) and error.problem.code == "internal":

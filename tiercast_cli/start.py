@@ -1,7 +1,8 @@
 """The entry point of `tiercast`. This module makes sure that pressing Ctrl-C during start-up, while the other
 modules are being imported, prints no traceback.
 
-Before the signal handler is set, this module may import only what the package `tiercast_core` has already loaded.
+Before the signal handler is set, this module may import only what the package `tiercast_core` has already loaded, and
+`lazy_imports`.
 """
 
 import atexit
@@ -12,11 +13,18 @@ import sys
 from typing import NoReturn
 
 from tiercast_core import _own_client
+from tiercast_core.host import lazy_imports
 
 INTERRUPTED = 130
 COLLECT_AFTER = 100_000  # the imports create about as many objects, and none of them is garbage
 FREQUENT = frozenset({"kv", "status"})
 """The commands that scripts run most often. They start no server and load no code of the user."""
+LONG_RUNNING = frozenset({
+    "bench", "demo", "dev", "exec", "port-forward", "server", "store", "upgrade", "watch",
+    "kv lock", "kv take", "kv watch",
+})  # fmt: skip
+"""The commands that may outlive an upgrade of their own files. Lazy imports would then mix two versions."""
+LONG_RUNNING_OPTIONS = frozenset({"--follow", "-f", "--restart", "--watch", "-w"})
 
 
 def main() -> NoReturn:
@@ -38,10 +46,10 @@ def main() -> NoReturn:
     gc.set_threshold(COLLECT_AFTER)
     atexit.register(gc.freeze)  # spares the collections of the interpreter's shutdown
     codes: list[object] = []
-    if FREQUENT.intersection(sys.argv[1:2]) or sys.argv[1:] == ["server", "status"]:  # a liveness probe
-        from tiercast_cli import deferred  # noqa: PLC0415 after the signal handler
-
-        deferred.install()
+    is_probe = sys.argv[1:] == ["server", "status"]
+    if is_probe or not is_long_running(sys.argv[1:]):
+        lazy_imports.begin()
+    if is_probe or FREQUENT.intersection(sys.argv[1:2]):
         atexit.register(_skip_teardown, codes)
     from tiercast_cli import main as command  # noqa: PLC0415 half of what there is to wait for
 
@@ -54,6 +62,12 @@ def main() -> NoReturn:
     except SystemExit as ending:
         codes.append(ending.code)
         raise
+
+
+def is_long_running(arguments: list[str]) -> bool:
+    """Return whether a command line may keep its process running indefinitely."""
+    words = [word.removeprefix("builtin:") for word in arguments[:2]]
+    return bool(LONG_RUNNING & {*words[:1], " ".join(words)} or LONG_RUNNING_OPTIONS.intersection(arguments))
 
 
 def _probe_readiness() -> None:

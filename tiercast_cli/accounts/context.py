@@ -10,6 +10,7 @@ from tiercast.api import base
 from tiercast.connection import address_cache, api_client, contexts, known_addresses, pem
 from tiercast_cli.console import command_group, completion, exits, options, session
 from tiercast_cli.console.output import printing
+lazy from tiercast.connection import https
 
 CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
 
@@ -114,8 +115,6 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     Commands try the addresses in the order in which you give them. You can give the address of any server that runs
     a web role (type ws).
     """
-    from tiercast.connection import https  # noqa: PLC0415 30 ms that nothing else here needs
-
     console = session.current()
     chosen, _held = _select_context(console, name)
     for server in servers:
@@ -135,8 +134,6 @@ def set_ca(file: BinaryIO, name: str) -> int:
     The context is changed only if one of its servers presents a certificate that the new CA has signed. To read the
     CA certificate from standard input, use `-` as FILE.
     """
-    from tiercast.connection import https  # noqa: PLC0415 as above
-
     console = session.current()
     chosen, known = _select_context(console, name)
     try:

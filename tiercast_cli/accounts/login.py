@@ -15,6 +15,7 @@ from tiercast.connection import api_client, contexts
 from tiercast_cli.accounts import sso_login
 from tiercast_cli.console import exits, options, password_prompt, session
 from tiercast_cli.console.output import printing
+lazy from tiercast.connection import https
 
 LOGIN = f"{api_client.ADMIN}/login"
 FIRST_NAME = "admin"
@@ -191,6 +192,4 @@ def _is_selected_by_address(console: session.Session) -> bool:
 
 
 def _host(context: contexts.Context) -> str:
-    from tiercast.connection import https  # noqa: PLC0415 loaded by then: the system has answered
-
     return https.parse_address(context.servers[0])[0]

@@ -12,12 +12,14 @@ import sys
 import threading
 import urllib.parse
 from collections.abc import Iterator, Mapping
+lazy import webbrowser
 
 from tiercast import errors
 from tiercast.api import sso
 from tiercast.common import redaction
 from tiercast.connection import api_client
 from tiercast_cli.console import session
+lazy from tiercast_cli.accounts import redirect_listener
 
 LOGIN = f"{api_client.ADMIN}/login/sso"
 PORT = 8250  # fixed, because many providers compare the port of a redirect URI too
@@ -104,7 +106,6 @@ def _listen(console: session.Session, port: int, state: str, redirects: _Redirec
     """Listen for the identity provider's redirect in a background thread during the `with` block. Yields False if
     the port cannot be opened, and True otherwise.
     """
-    from tiercast_cli.accounts import redirect_listener  # noqa: PLC0415 a password login does not need a server
 
     def accept(query: str) -> bool:
         return _is_own_redirect(query, state)
@@ -143,7 +144,5 @@ def _has_browser(environment: Mapping[str, str]) -> bool:
 
 
 def _open(url: str) -> None:
-    import webbrowser  # noqa: PLC0415 a password login does not need it
-
     with contextlib.suppress(webbrowser.Error):
         webbrowser.open(url)

@@ -12,6 +12,7 @@ from tiercast.common import durations
 from tiercast.connection import api_client
 from tiercast_cli.console import completion, revision_number, session
 from tiercast_core.support import name_lists
+lazy from tiercast.common import endpoints
 
 _Command = Callable[..., Any]
 _BARE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
@@ -176,7 +177,6 @@ class Endpoint(click.ParamType[str]):
     name = "place"
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> str:  # noqa: ANN401 click's own signature
-        from tiercast.common import endpoints  # noqa: PLC0415 2 ms that few commands need
 
         if endpoints.parse(str(value)) is None:
             self.fail(

@@ -27,6 +27,9 @@ from tiercast.common import durations, redaction, settings
 from tiercast.connection import api_client, contexts, known_addresses, selection
 from tiercast_cli.console import line_breaks
 from tiercast_core import effects, role
+lazy from tiercast.connection import https
+lazy from tiercast_cli.console import closed_pipe
+lazy from tiercast_core.host import role_types
 
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
@@ -109,8 +112,6 @@ class Session:
         """Return a context manager that makes the process exit as soon as the reader of stdout closes the pipe, as
         `head` does.
         """
-        from tiercast_cli.console import closed_pipe  # noqa: PLC0415 only streaming commands need it
-
         return closed_pipe.exit_when_closed(self._out)
 
     def say(self, text: str, *, paint: Paint | None = None, is_prose: bool = False) -> None:
@@ -361,14 +362,10 @@ def current() -> Session:
 
 
 def _create_https_client(context: contexts.Context) -> api_client.Client:
-    from tiercast.connection import https  # noqa: PLC0415 30 ms that only a command that asks needs
-
     return https.HttpsClient(context)
 
 
 def _installed_catalogue(report: Callable[[str], None]) -> role.Catalogue:
-    from tiercast_core.host import role_types  # noqa: PLC0415 25 ms that only a command that reads documents needs
-
     def left_out(name: str, reason: str) -> None:
         report(f"warning: role type {name!r} cannot be loaded: {reason}")
 

@@ -9,6 +9,7 @@ from tiercast.api import base
 from tiercast.common import wording
 from tiercast.connection import api_client, waiting
 from tiercast_cli.console import session
+lazy from tiercast.api import applications
 
 _WHOAMI = f"{api_client.ADMIN}/whoami"
 _ROLES = ("viewer", "operator", "administrator")
@@ -73,8 +74,6 @@ def _is_allowed_to_team(
     if not (who.deploys and _OF_TEAMS.fullmatch(command)):
         return False
     if release:
-        from tiercast.api import applications  # noqa: PLC0415 only a team's token needs it
-
         path = waiting.for_application(f"{api_client.CFG}/applications", who.deploys[0])
         view = client.call(api_client.Ask(path=path, patient=False)).as_(applications.ApplicationsView)
         if any(one.id == release for application in view.applications for one in application.releases):

@@ -26,6 +26,7 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
 from tiercast_cli.keys import kv_dumps, kv_published, kv_requests, kv_writes
 from tiercast_cli.keys.settings import kv_checks, kv_folder_copy
+lazy from tiercast_core.document import upward_keys
 
 FILE_BYTES: Final = 6 * limits.KV_QUOTA_BYTES + 64 * limits.KV_KEYS  # JSON writes a control character as six bytes
 NAMED: Final = 10  # keys that are listed before an overwrite
@@ -259,7 +260,6 @@ def _without_server_keys(
     """Leave out the keys that only servers write, and say so. An imported entry would be processed a second time."""
     if not usage.server_prefixes and not usage.former_outboxes:
         return values
-    from tiercast_core.document import upward_keys  # noqa: PLC0415 the other commands do not need the document's model
 
     matcher = upward_keys.Matcher(usage.server_prefixes, usage.former_outboxes)
     if skipped := list(filter(None, map(matcher.matching_prefix, values))):

@@ -13,6 +13,7 @@ from tiercast.connection import key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
 from tiercast_cli.keys.settings import kv_schemas, kv_sites
+lazy from tiercast_cli.keys.settings import kv_export
 
 ATTEMPTS: Final = 10  # while schemas or sections change
 
@@ -37,8 +38,6 @@ def export(
     if base and (sites or site is not None):
         raise errors.UsageError("--base cannot be used with --site or --sites")
     if form != "lines" or sites or site is not None:
-        from tiercast_cli.keys.settings import kv_export  # noqa: PLC0415 only these forms need the YAML reader
-
         return kv_export.print_file(console, prefix, "yaml" if form == "lines" else form, site, sections=sites)
     folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
     for folder in folders:

@@ -6,7 +6,6 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -18,9 +17,7 @@ from tiercast.connection import api_client, key_requests, local_socket, taking
 from tiercast_cli.console import exits, options, session, yes_option
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_lock, kv_programs, kv_published, kv_requests, watchdog
-
-if TYPE_CHECKING:
-    from tiercast import leases
+lazy from tiercast import leases
 
 _NAMED = 20  # servers in one message
 

@@ -12,6 +12,7 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
+lazy import logging
 
 import click
 import msgspec
@@ -137,7 +138,6 @@ def ignoring_relayed_signals() -> contextlib.AbstractContextManager[None]:
 @contextlib.contextmanager
 def printing_client_log(console: session.Session, prefix: str = "") -> Iterator[None]:
     """Print the warnings of the Python client as the command's own."""
-    import logging  # noqa: PLC0415 the frequent commands load this module, but not the client
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:

@@ -8,6 +8,7 @@ from tiercast import errors
 from tiercast.common import key_names
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.keys import kv_programs, kv_published
+lazy from tiercast_cli.keys.render import renderer, sources
 
 
 @click.command(cls=kv_programs.Command)
@@ -72,8 +73,6 @@ def render(  # noqa: PLR0913 one for each option
     COMMAND fails, the exit code is 5. With --watch, the command reports such errors, continues, and retries. It also
     confirms or rejects the settings in the folders that it reads, so a write that breaks FILE fails.
     """
-    from tiercast_cli.keys.render import renderer, sources  # noqa: PLC0415 only this command needs Jinja
-
     console, templates, files = session.current(), (template, *more[::2]), (file, *more[1::2])
     if not watch and (settle is not None or acknowledge):
         raise errors.UsageError(f"{'--acknowledge' if acknowledge else '--settle'} requires --watch")

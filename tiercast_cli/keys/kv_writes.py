@@ -17,6 +17,7 @@ from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_published, kv_requests
 from tiercast_cli.keys.settings import kv_stages
+lazy from tiercast_core.document import rollout_settings
 
 _Request = Mapping[str, Any]
 _STAGE_OPTIONS: Final = options.combine(
@@ -194,8 +195,6 @@ def write_options(command: Callable[..., int]) -> Callable[..., int]:
 
 
 def _parse_stages(text: str) -> tuple[str, ...]:
-    from tiercast_core.document import rollout_settings  # noqa: PLC0415 an ordinary put does not need the document
-
     if (stages := tuple(one.strip() for one in text.split(","))) != staged_changes.NO_STAGES:
         rollout_settings.check_stages(stages)
     return stages

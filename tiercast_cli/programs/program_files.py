@@ -13,6 +13,7 @@ from tiercast.api import people
 from tiercast.common import atomic_file
 from tiercast.connection import contexts, known_addresses
 from tiercast_core.host import disk
+lazy from tiercast_core.trust import certificates
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
 _CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"
@@ -30,7 +31,6 @@ def signing_request(folder: pathlib.Path) -> str:
                 "another directory"
             ),
         )
-    from tiercast_core.trust import certificates  # noqa: PLC0415 30 ms that other commands of the group save
 
     files = disk.DirectoryDisk(folder.absolute())
     if files.read(KEY) is None:
@@ -42,8 +42,6 @@ def renewal_request(folder: pathlib.Path) -> str:
     """Return a certificate signing request for the private key in `folder`. Raises `NotFoundError` if there is no
     key.
     """
-    from tiercast_core.trust import certificates  # noqa: PLC0415 as above
-
     key = disk.DirectoryDisk(folder.absolute()).read(KEY)
     if key is None:
         raise errors.NotFoundError(f"the private key {folder / KEY} does not exist", hint=_CREATE_HINT)

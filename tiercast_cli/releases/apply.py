@@ -13,6 +13,7 @@ from tiercast_cli.console import completion, exits, options, revision_number, se
 from tiercast_cli.console.output import printing, releases
 from tiercast_cli.releases import change, in_steps, plan, plan_file, prepared, review, rollout_options
 from tiercast_core.document.changes import removal_guard
+lazy from tiercast_cli.releases import new_coordinators
 
 _COMMON = ("--app", *rollout_options.COMMON, "--wait", "--message", "--yes", "--dry-run", "--output")
 
@@ -147,8 +148,6 @@ def _change_coordinators(
     client: api_client.Client, coordinators: tuple[str, str], choice: review.ChangeOptions
 ) -> tuple[sources.DocumentRef, review.ChangeOptions]:
     """Return the document with other coordinators, and options that apply it only to the revision that it changes."""
-    from tiercast_cli.releases import new_coordinators  # noqa: PLC0415 loads the document's model
-
     review.require_terminal_or_yes(session.current(), choice)
     document_source, revision = new_coordinators.build(session.current(), client, *coordinators)
     return document_source, msgspec.structs.replace(

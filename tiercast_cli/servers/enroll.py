@@ -18,6 +18,8 @@ from tiercast.common import redaction
 from tiercast.connection import api_client
 from tiercast_cli.console import exits, options, session, yes_option
 from tiercast_core import names
+lazy from tiercast_core.host import disk
+lazy from tiercast_core.trust import authority, certificates
 
 AGAIN_S = 30.0  # as for a change: the web role may restart during a request
 AGAIN_PAUSE_S = 1.0
@@ -75,9 +77,6 @@ def write_identity(
     """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the
     file's content.
     """
-    from tiercast_core.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
-    from tiercast_core.trust import authority, certificates  # noqa: PLC0415
-
     if output.exists():
         raise errors.InUseError(
             f"{output} already exists",

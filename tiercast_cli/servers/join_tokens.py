@@ -16,6 +16,7 @@ from tiercast_cli.console import command_group, completion, exits, options, poll
 from tiercast_cli.console.output import printing
 from tiercast_cli.servers import install_line
 from tiercast_core.support import name_lists
+lazy from tiercast_cli.servers import install_file
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
@@ -118,8 +119,6 @@ def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: 
         _warn_if_unlisted(console, client, one)
     wanted = _servers_to_install(client, site, install=install) if site else given_names or [""]
     if file is not None:
-        from tiercast_cli.servers import install_file  # noqa: PLC0415 only this option needs the code for artifacts
-
         return install_file.write(
             console, client, {one: file / f"{one}.pyz" if is_several else file for one in wanted}, form
         )

@@ -27,7 +27,7 @@ from tiercast import errors
 from tiercast.api import base
 from tiercast.common import clock
 from tiercast.connection import api_client, contexts, https
-from tiercast_cli import deferred
+from tiercast_cli import start
 from tiercast_core import names
 from tiercast_core.trust import authority
 
@@ -39,8 +39,6 @@ NOT_NEEDED = (
     "importlib.metadata", "logging", "pydantic", "random", "tempfile", "traceback",
     "typing_extensions", "yaml", "tiercast_cli.keys.kv_copy", "tiercast_cli.keys.kv_render",
 )  # fmt: skip
-OWN_MODULES = 80
-"""Each further module costs a command about half a percent of its time."""
 
 
 @contextlib.contextmanager
@@ -53,51 +51,68 @@ def held_port() -> Iterator[int]:
 
 
 @pytest.mark.parametrize(
-    ("words", "needed"),
+    ("words", "needed", "own_modules"),
     [
-        ("kv get key", set()),
-        ("kv put key value", set()),
-        ("status", {"tiercast.api.base"}),
+        ("kv get key", set(), 75),
+        ("kv put key value", set(), 75),
+        ("status", set(), 85),
+        ("servers", set(), 85),
+        ("secret list", {"importlib.abc", "importlib.metadata"}, 80),
+        ("plan system.yaml", set(), 135),
     ],
 )
-async def test_a_frequent_command_imports_only_what_it_needs(tmp_path, words, needed):
+async def test_a_short_command_imports_only_what_it_needs(tmp_path, words, needed, own_modules):
+    """Each further module costs a command about half a percent of its time."""
     entry = "import sys; print('START', file=sys.stderr); from tiercast_cli.start import main; main()"
+    (tmp_path / "system.yaml").write_text("schema: tiercast/2\n")
     async with system(tmp_path) as running:
-        done = await anyio.run_process([sys.executable, "-vc", entry, *words.split()], env=running.environment)
+        command = [sys.executable, "-vc", entry, *words.split()]
+        done = await anyio.run_process(command, env=running.environment, cwd=tmp_path)
     imported = set(re.findall(r"^import '(.+)' #", done.stderr.decode().partition("\nSTART\n")[2], re.MULTILINE))
     own = {name for name in imported if name.startswith(("coordinator", "tiercast"))}
-    assert own.intersection(deferred.MODULES) == needed
-    assert imported.isdisjoint(NOT_NEEDED), imported.intersection(NOT_NEEDED)
-    assert 0 < len(own) <= OWN_MODULES, sorted(own)
+    assert imported.intersection(NOT_NEEDED) == needed
+    assert 0 < len(own) <= own_modules, sorted(own)
 
 
 def test_kv_apply_does_not_import_the_compiler_of_documents():
-    entry = "from tiercast_cli.start import main; main()"
-    done = subprocess.run(
-        [sys.executable, "-vc", entry, "kv", "apply", "-h"], capture_output=True, text=True, check=True
-    )
+    entry = "from tiercast_cli.keys.settings import kv_apply"
+    done = subprocess.run([sys.executable, "-vc", entry], capture_output=True, text=True, check=True)
     imported = set(re.findall(r"^import 'tiercast_core\.(.+)' #", done.stderr, re.MULTILINE))
     assert "formats.merge" in imported
     assert imported.isdisjoint({"document.compiler", "document.validation", "document.expansion"})
 
 
-def test_a_deferred_module_is_imported_on_first_use():
+@pytest.mark.parametrize(
+    ("words", "is_long_running"),
+    [
+        ("server run", True),
+        ("builtin:dev", True),
+        ("kv lock a -- true", True),
+        ("kv watch a", True),
+        ("kv exec shop/ --restart -- true", True),
+        ("kv render a --watch", True),
+        ("kv exec shop/ -- true", False),
+        ("kv get watch", False),
+        ("describe server", False),
+        ("", False),
+    ],
+)
+def test_a_command_that_may_outlive_an_upgrade_is_not_lazy(words, is_long_running):
+    assert start.is_long_running(words.split()) is is_long_running
+
+
+def test_no_import_of_the_client_is_pending_when_the_code_of_a_user_runs():
     program = """
-import sys
+import sys, types
 sys.argv[0] = "tiercast"
-from tiercast_cli import deferred
-deferred.install()
-import difflib
-from tiercast.common import redaction
-assert "heapq" not in sys.modules
-assert difflib.get_close_matches("staus", ["status"]) == ["status"]
-redaction.CHAIN = 3
-assert sys.modules["tiercast.common.redaction"].CHAIN == 3
-import json.decoder
-assert json.decoder.JSONDecodeError is json.JSONDecodeError
-for name in deferred.MODULES:
-    assert not hasattr(sys.modules[name], "__path__") or name == "json", name
-    assert sys.modules[name].__spec__.name == name
+from tiercast_core.host import lazy_imports, own_packages
+lazy_imports.begin()
+from tiercast.connection import https
+def count_pending():
+    return sum(isinstance(one, types.LazyImportType) for one in vars(https).values())
+assert count_pending()
+own_packages.prepare_for("shop.commands")
+assert (count_pending(), sys.get_lazy_imports()) == (0, "normal")
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

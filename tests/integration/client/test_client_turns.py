@@ -14,7 +14,7 @@ import pytest
 import tiercast.aio
 from tests.support import conditions, direct_world
 from tiercast.api import base, kv, readers, staged_changes
-from tiercast.settings import callbacks
+from tiercast.settings import callbacks, sources, staged_keys
 
 pytestmark = pytest.mark.integration
 V = base.Verb
@@ -273,3 +273,15 @@ def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
         assert "has ended with these values, as had " in folder.change.reason
         assert [processes[name].poll() for name in "abc" if name != first] == [None, None]
     assert [line for line in (tmp_path / "used").read_text().splitlines() if "fatal" in line] == [f"{first} fatal"] * 2
+
+
+def test_a_granted_turn_lets_the_process_read_again(monkeypatch):
+    source, grants = sources.Store(lambda: None, "shop/", None), []
+    monkeypatch.setattr(source, "ask_for_turn", lambda _ack: readers.Acked(turn=readers.TurnDecision(is_granted=True)))
+    turn, new = staged_keys.Turn(source, lambda: grants.append(1)), sources.Snapshot({"a": "2"}, 7, staged=(7,))
+    new.revisions["a"] = 7
+    assert (turn.hold_back({"a": "1"}, new, bool).keys, turn.request) == ({"a": "1"}, (7, False))
+    turn.send(readers.Ack(prefix="/kv/shop/", id="a", staged=7))
+    assert (grants, turn.hold_back({"a": "1"}, new, bool).keys, turn.request) == ([1], {"a": "1"}, (0, False))
+    turn.note_read()
+    assert turn.hold_back({"a": "1"}, new, bool) is new

@@ -17,6 +17,7 @@ import msgspec
 from tiercast.common import durations, wording
 from tiercast_cli.console import session
 from tiercast_core import names
+lazy from tiercast_cli.console.output import yaml_text
 
 GAP = "  "
 EMPTY = "-"
@@ -44,8 +45,6 @@ def format_structured(form: str, body: bytes) -> str | None:
     if form == "json":
         return msgspec.json.format(body, indent=2).decode()
     if form == "yaml":
-        from tiercast_cli.console.output import yaml_text  # noqa: PLC0415 30 ms that no other form needs
-
         return yaml_text.dump(msgspec.json.decode(body))
     return None
 

@@ -16,7 +16,7 @@ import subprocess
 import tempfile
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
-from typing import IO, TYPE_CHECKING, NoReturn
+from typing import IO, NoReturn
 
 import msgspec
 
@@ -28,9 +28,7 @@ from tiercast_cli.keys.render import output_file, schedule, similar_prefix, snap
 from tiercast_core.host import safe_files
 from tiercast_core.settings import program_problems
 from tiercast_core.support import syscalls
-
-if TYPE_CHECKING:
-    from tiercast_cli.keys.render import folder_reports
+lazy from tiercast_cli.keys.render import folder_reports
 
 FILE = "{file}"
 COMMAND_S = 300.0  # a command that hangs must not stop the watch, but a restart by systemd may take 180 s
@@ -146,8 +144,6 @@ class Renderer:
 
     def _start_reports(self, stack: contextlib.ExitStack) -> folder_reports.FolderReports:
         """Begin to report on a named folder at once, so that a wait includes the first rendering."""
-        from tiercast_cli.keys.render import folder_reports  # noqa: PLC0415 a single rendering starts sooner without it
-
         answers = folder_reports.FolderReports(self._source, self._options.pairs[0].file)
         stack.enter_context(kv_programs.printing_client_log(self._console, "warning: "))
         stack.callback(answers.close)

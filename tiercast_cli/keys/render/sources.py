@@ -13,7 +13,6 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -28,10 +27,8 @@ from tiercast_cli.keys import kv_published, kv_requests
 from tiercast_cli.keys.render import key_index, snapshot
 from tiercast_cli.keys.settings import site_text
 from tiercast_core.document import selection as selectors
-
-if TYPE_CHECKING:
-    from tiercast import transport
-    from tiercast.settings import reports
+lazy from tiercast import transport, watches
+lazy from tiercast.settings import reports
 
 _IDLE_S = 5.0  # how soon a silent stream notices that it has been stopped
 _LISTED_KEYS = 1000
@@ -315,19 +312,14 @@ class Coordinator(Source):
         return snapshot.plan_watches(self._selections, self._denied) if self._snapshot.revision else set()
 
     def _connect(self) -> transport.Transport:
-        from tiercast import transport  # noqa: PLC0415 only a watch at the coordinator needs a direct connection
-
         self._api = self._api or transport.create(self._console.system(), 0.0)
         return self._api
 
     def prepare_reports(self, reader: str) -> reports.Send:  # noqa: ARG002 only a role needs the name
-        from tiercast.settings import reports  # noqa: PLC0415 as above
 
         return functools.partial(reports.send_ack, self._connect())
 
     def _prepare_key_watch(self, watch: snapshot.Selection) -> Callable[[OnOutage], Iterator[Update]]:
-        from tiercast import watches  # noqa: PLC0415 as above
-
         api, revision = self._connect(), self._snapshot.revision
 
         def follow(on_outage: OnOutage) -> Iterator[Update]:
@@ -402,8 +394,6 @@ class Local(Source):
         return super().read_folder(name)
 
     def prepare_reports(self, reader: str) -> reports.Send:
-        from tiercast.settings import reports  # noqa: PLC0415 a single rendering starts sooner without it
-
         return reports.AgentReports(self._socket, reader, None).send
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:  # noqa: ARG002 the agent sends all keys

@@ -11,6 +11,7 @@ from tiercast.api import kv
 from tiercast.common import key_names
 from tiercast.connection import key_requests
 from tiercast_cli.console import session
+lazy from tiercast_core.document.key_schemas import checking
 
 HIDDEN: Final = "(hidden)"
 
@@ -67,8 +68,6 @@ class Schemas:
         masks: list[tuple[bytes, Callable[[bytes], bool]]] = []
         for one in {*self.stored, *self.resulting.stored}:
             if "writeOnly" in one.text:
-                from tiercast_core.document.key_schemas import checking  # noqa: PLC0415 a table rarely needs it
-
                 folder = checking.Checker(one.prefix.encode(), msgspec.json.decode(one.text))
                 masks.append((one.prefix.encode(), folder.holds_secret))
         return masks

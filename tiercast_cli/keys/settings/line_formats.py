@@ -6,6 +6,8 @@ Invariant: no message quotes a value.
 import re
 from typing import Final
 
+lazy import javaproperties
+
 from tiercast.api import findings
 from tiercast.common import limits
 from tiercast_cli.console.output import findings as findings_output
@@ -78,8 +80,6 @@ class Entries:
 
 def read_properties(file: str, text: str) -> Entries:
     """Raises `InvalidError`."""
-    import javaproperties  # noqa: PLC0415 only this format needs it
-
     entries, line, follows_comment = Entries(file), 1, False
     try:
         for element in javaproperties.parse(text):

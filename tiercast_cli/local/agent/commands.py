@@ -11,12 +11,17 @@ import pathlib
 from typing import Any
 
 import click
+lazy import msgspec
 
 from tiercast import errors
 from tiercast.common import settings
 from tiercast_cli.console import command_group, yes_option
 from tiercast_cli.local.agent import join_commands, role_commands, service_commands
 from tiercast_core.host import own_packages
+lazy from nodeagent.main import control_client, install_service, refresh_nodes, run_server, shared_start, stop_server
+lazy from tiercast.api import group_states, measurements
+lazy from tiercast_cli.local.agent import clean as cleaning
+lazy from tiercast_core.host import metrics as host_metrics
 
 GROUP = "tiercast.server"
 """The entry point group through which other packages add commands, such as `init` and `enroll`."""
@@ -102,8 +107,6 @@ def run(
     proxy: str | None = None,
 ) -> None:
     """Run this server in the foreground. SIGTERM stops the server agent and leaves the worker processes running."""
-    from nodeagent.main import shared_start  # noqa: PLC0415 only this command needs it
-
     layout = settings.find_layout(os.environ, directory)
     options: dict[str, Any] = {
         "directory": directory,
@@ -114,7 +117,6 @@ def run(
         "stop_nodes": stop_nodes,
     }
     shared_start.restart(layout.root, options)
-    from nodeagent.main import run_server  # noqa: PLC0415 heavy, and wasted if the restart succeeds
 
     raise SystemExit(run_server.start(**options))
 
@@ -126,8 +128,6 @@ def status(directory: str | None, output: str) -> None:
     """Show the status of this server. The command asks the local server agent, so it works while the server is
     offline.
     """
-    import msgspec  # noqa: PLC0415 as above
-
     answer = ask_server(directory, "status")
     if output == "json":
         click.echo(answer.decode())
@@ -143,11 +143,6 @@ def metrics(directory: str | None) -> None:
     The command asks the local server agent. Prometheus can scrape the same metrics from a web role at
     /metrics?server=NAME, with a token.
     """
-    import msgspec  # noqa: PLC0415 as above
-
-    from tiercast.api import measurements  # noqa: PLC0415 as above
-    from tiercast_core.host import metrics as host_metrics  # noqa: PLC0415 as above
-
     answer = ask_server(directory, "metrics")
     families = msgspec.json.decode(answer, type=tuple[measurements.Family, ...])
     click.echo(host_metrics.text(families), nl=False)
@@ -170,8 +165,6 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
 
     If the server agent is not running, the command stops the worker processes itself, and always waits.
     """
-    from nodeagent.main import install_service, stop_server  # noqa: PLC0415 as above
-
     if on_shutdown and not install_service.is_shutting_down(install_service.MACHINE):
         return
     layout = settings.find_layout(os.environ, directory)
@@ -206,8 +199,6 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     When a role is removed, disabled or moved, its data stays in state/ROLE/. ROLE must no longer run on this
     server.
     """
-    from tiercast_cli.local.agent import clean as cleaning  # noqa: PLC0415 as above
-
     present = cleaning.running_roles(ask_server(directory, "status"))
     layout = settings.find_layout(os.environ, directory)
     if role is None:
@@ -233,8 +224,6 @@ def refresh(directory: str | None, *, everything: bool) -> None:
     After an upgrade, restart the server agent first. The worker processes keep running the old version until you
     run this command.
     """
-    from nodeagent.main import refresh_nodes  # noqa: PLC0415 as above
-
     for line in refresh_nodes.refresh(lambda verb: ask_server(directory, verb), everything=everything):
         click.echo(line)
 
@@ -244,16 +233,10 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
     has no server, `UnreachableError` if the agent is not running, and `NotAllowedError` if it rejects the
     request.
     """
-    from nodeagent.main import control_client  # noqa: PLC0415 as above
-
     return control_client.request(settings.find_layout(os.environ, directory), verb, data)
 
 
 def _print_status(result: dict[str, Any]) -> None:
-    import msgspec  # noqa: PLC0415 as above
-
-    from tiercast.api import group_states  # noqa: PLC0415 as above
-
     click.echo(f"server    {result['server']} ({result['state']}, site {result['site'] or '-'})")
     click.echo(f"accepted  {result['accepted']} {result['digest'][:12]} {result['level']} {result['outcome']}")
     if result["detail"]:

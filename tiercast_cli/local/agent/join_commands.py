@@ -14,6 +14,19 @@ from tiercast import errors
 from tiercast.common import endpoints, settings
 from tiercast_cli.console import command_group, yes_option
 from tiercast_core.host import secret_input
+lazy from nodeagent.main import (
+    check_machine,
+    disk_space,
+    install_service,
+    join_client,
+    join_server,
+    leave_system,
+    systemd_unit,
+)
+lazy from tiercast.common import clock, durations
+lazy from tiercast_cli.local.agent import service_commands
+lazy from tiercast_core.host import proxy_setting
+lazy from tiercast_core.trust import join_lines
 
 
 def _validate_address(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -88,11 +101,6 @@ def join(  # noqa: PLR0913 one parameter per option
         line = secret_input.read_stdin(sys.stdin.buffer)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
         _reexec_without_token(line)
-    from nodeagent.main import disk_space, join_client, join_server  # noqa: PLC0415 as above
-    from tiercast.common import clock, durations  # noqa: PLC0415 heavy from here on
-    from tiercast_core.host import proxy_setting  # noqa: PLC0415 heavy from here on
-    from tiercast_core.trust import join_lines  # noqa: PLC0415
-
     os.umask(0o077)  # all files created here are private to this user
     layout = settings.find_layout(os.environ, directory)
     wanted = join_server.JoinOptions(
@@ -124,9 +132,6 @@ def join(  # noqa: PLR0913 one parameter per option
 
 
 def _start_service(layout: settings.ServerDirectoryLayout) -> None:
-    from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
-    from tiercast_cli.local.agent import service_commands  # noqa: PLC0415 as above
-
     wanted = install_service.InstallOptions(layout, systemd_unit.name(service_commands.UNIT), now=True)
     try:
         for line in install_service.install(install_service.MACHINE, wanted, None):
@@ -161,8 +166,6 @@ def leave(directory: str | None, *, yes: bool, strand: bool) -> None:
     """Remove this server from the system permanently. The command stops the worker processes, notifies the
     coordinator and deletes the server's identity.
     """
-    from nodeagent.main import disk_space, leave_system  # noqa: PLC0415 as above
-
     layout = settings.find_layout(os.environ, directory)
     report = leave_system.dry_run(layout)
     _print(f"server {report.name} will leave the system permanently; its name can then be given to another machine")
@@ -211,9 +214,6 @@ def check(  # the options of one check
 
     Run this command before `init` or `join`. The command exits with code 1 if a check fails.
     """
-    from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above
-    from tiercast.common import clock  # noqa: PLC0415 as above
-
     request = check_machine.CheckOptions(
         settings.find_layout(os.environ, directory).root,
         address,

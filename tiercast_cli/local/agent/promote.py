@@ -11,6 +11,9 @@ import msgspec
 from tiercast import errors
 from tiercast.common import clock, settings
 from tiercast_cli.console import command_group
+lazy from nodeagent.servershell.standbys import promotion
+lazy from tiercast_cli.local.agent import commands
+lazy from tiercast_core.propagation import operations
 
 WAIT_S = 120.0
 POLL_S = 0.25
@@ -26,9 +29,6 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     Use this command if the server of the active instance has failed while the site is offline. Make sure first that the
     other server is switched off.
     """
-    from nodeagent.servershell.standbys import promotion  # noqa: PLC0415 as above
-    from tiercast_cli.local.agent import commands  # noqa: PLC0415 its group finds this command by entry point
-    from tiercast_core.propagation import operations  # noqa: PLC0415 not needed for --help
 
     def ask(fence: int | None) -> promotion.Response:
         data = commands.ask_server(

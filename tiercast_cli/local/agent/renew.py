@@ -6,6 +6,7 @@ import click
 
 from tiercast.common import settings
 from tiercast_cli.console import command_group, yes_option
+lazy from tiercast_cli.local.agent import commands
 
 
 @click.command()
@@ -16,8 +17,6 @@ def renew(directory: str | None, *, new_key: bool) -> None:
     """Request a new certificate for this server. Nothing is restarted. `server status` shows when the
     certificate expires.
     """
-    from tiercast_cli.local.agent import commands  # noqa: PLC0415 its group finds this command by entry point
-
     commands.ask_server(directory, "renew", b"new key" if new_key else b"")
     click.echo(
         "requested a new certificate; it will be issued as soon as the coordinator is reachable; check the result "

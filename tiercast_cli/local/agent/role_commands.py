@@ -8,7 +8,6 @@ import os
 import pathlib
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -19,9 +18,11 @@ from tiercast.common import clock, durations, redaction, settings, units, wordin
 from tiercast_cli.console import command_group, set_option, yes_option
 from tiercast_core.document import references
 from tiercast_core.support import role_copies
-
-if TYPE_CHECKING:
-    from tiercast_core.propagation.protocol import server_status
+lazy from nodeagent.main import control_client
+lazy from nodeagent.supervision import job_folder, log_reader
+lazy from tiercast_cli.local.agent import import_bundle
+lazy from tiercast_core.propagation import operations
+lazy from tiercast_core.propagation.protocol import server_status
 
 FAILED, TIMED_OUT = 5, 6
 """The exit codes for a failure and for a timeout, which are the same as those of the other Tiercast commands."""
@@ -33,8 +34,6 @@ class _AgentClient:
     """A client for the server agent that runs in a given directory."""
 
     def __init__(self, directory: str | None) -> None:
-        from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
-
         self.option = settings.dir_option(directory)
         self.layout = settings.find_layout(os.environ, directory)
         self.ask = functools.partial(control_client.request, self.layout)
@@ -43,8 +42,6 @@ class _AgentClient:
         """Look up a role on this server, and return the name of its worker process and the role's status. Raises
         `NotFoundError` if this server has no such role, and `UnreachableError` if the server agent is not running.
         """
-        from tiercast_core.propagation.protocol import server_status  # noqa: PLC0415 reading a log does not need it
-
         status = msgspec.json.decode(self.ask("status"), type=server_status.Status)
         roles = {role.role: (node.node, role) for node in status.nodes for role in node.roles}
         copies = [role for role in roles if role_copies.is_qualified_name(name, role, status.server, status.site)]
@@ -91,8 +88,6 @@ def logs(
     directory: str | None, role: str, since: float | None, tail: int | None, *, follow: bool, previous: bool
 ) -> None:
     """Print the output of a role on this server. The log of a program can be read even if the server is stopped."""
-    from nodeagent.supervision import log_reader  # noqa: PLC0415 only this command needs it
-
     if follow and previous:
         raise errors.UsageError(
             "--follow cannot be combined with --previous, because the previous run has ended",
@@ -142,8 +137,6 @@ def _log_of(server: _AgentClient, name: str) -> pathlib.Path:
 @yes_option.accepted
 def restart(directory: str | None, role: str, timeout: float) -> int:
     """Restart a role on this server with its current parameters, and wait until it is ready."""
-    from tiercast_core.propagation import operations  # noqa: PLC0415 only this command needs it
-
     server = _AgentClient(directory)
     role = server.find(role)[1].role
     server.ask(operations.RESTART.name, role.encode())
@@ -173,8 +166,6 @@ def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | No
     """Run a job on this server now, and print its output. If the job is already running, the new run starts after
     the current run has ended.
     """
-    from nodeagent.supervision import job_folder  # noqa: PLC0415 only this command needs it
-
     server = _AgentClient(directory)
     state = server.find(role)[1]
     role = state.role
@@ -237,8 +228,6 @@ def import_(
     The exit code is 5 if a server of the site has failed, and 6 if a server was not ready in time or waits for its
     maintenance window.
     """
-    from tiercast_cli.local.agent import import_bundle  # noqa: PLC0415 only this command needs it
-
     return import_bundle.run(
         _AgentClient(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout, now=now
     )
@@ -253,8 +242,6 @@ def open_window(directory: str | None) -> int:
     The other servers of the site keep waiting. If the change keeps replicas up, the server still waits until another
     replica is ready.
     """
-    from tiercast_core.propagation import operations  # noqa: PLC0415 only this command needs it
-
     server = _AgentClient(directory)
     revision = operations.OPEN_WINDOW.decode_response(server.ask(operations.OPEN_WINDOW.name))
     if revision:

@@ -8,6 +8,7 @@ import click
 from tiercast import errors
 from tiercast.common import settings
 from tiercast_cli.console import command_group, yes_option
+lazy from nodeagent.main import install_service, purge, systemd_unit
 
 UNIT = "tiercast"
 _UNIT = click.option("--unit", default=UNIT, show_default=True, help="The name of the systemd unit.")
@@ -26,8 +27,6 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
 
     Restarting the service leaves the server's programs running.
     """
-    from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 only this command needs them
-
     layout = settings.find_layout(os.environ, directory)
     wanted = install_service.InstallOptions(layout, systemd_unit.name(unit), now, dry_run)
     for line in install_service.install(install_service.MACHINE, wanted, user):
@@ -62,8 +61,6 @@ def uninstall(
 
     Without --purge, the server's files are kept, and its programs keep running.
     """
-    from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
-
     layout = settings.find_layout(os.environ, directory)
     if purge:
         _purge(
@@ -82,8 +79,6 @@ def uninstall(
 
 
 def _purge(layout: settings.ServerDirectoryLayout, unit: str, *, dry_run: bool, delete_data: bool, yes: bool) -> None:
-    from nodeagent.main import install_service, purge  # noqa: PLC0415 as above
-
     plan = purge.plan(install_service.MACHINE, layout, unit, delete_data=delete_data)
     for line in purge.describe(plan):
         click.echo(line, err=not dry_run)

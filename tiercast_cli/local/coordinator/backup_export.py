@@ -13,6 +13,11 @@ from tiercast import errors
 from tiercast.common import key_names, wording
 from tiercast_cli.console import passphrase_option
 from tiercast_cli.console.output import key_lines
+lazy from coordinator.runtime.store import files
+lazy from coordinator.state import keys
+lazy from coordinator.store import commands
+lazy from tiercast_core.host import backup_archive
+lazy from tiercast_core.propagation.keys import site_table
 
 
 @click.command()
@@ -26,10 +31,6 @@ def export(file: pathlib.Path, prefix: str, passphrase_file: str | None, *, base
     The output is what `tiercast kv export PREFIX` would have printed at the time of the backup. The command needs no
     server. It verifies the archive's store before it prints anything, and does not read the artifacts.
     """
-    from coordinator.runtime.store import files  # noqa: PLC0415
-    from coordinator.store import commands  # noqa: PLC0415
-    from tiercast_core.host import backup_archive  # noqa: PLC0415 heavy, and only this command needs them
-
     if hint := key_names.leading_slash_hint(prefix):
         raise errors.UsageError(f"only keys under {key_names.ROOT} can be exported from a backup", hint=hint)
     start = os.fsencode(key_names.absolute(prefix))
@@ -57,9 +58,6 @@ def export(file: pathlib.Path, prefix: str, passphrase_file: str | None, *, base
 
 def _find_folders(read: Callable[[bytes], Mapping[bytes, bytes]], prefix: bytes) -> Iterator[key_lines.Folder]:
     """Yield the owned folders within a prefix. Raises `RefusedError` if values by site would be lost."""
-    from coordinator.state import keys  # noqa: PLC0415 as above
-    from tiercast_core.propagation.keys import site_table  # noqa: PLC0415
-
     sections = read(keys.KV_SECTIONS)
     for key, schema in read(keys.KV_SCHEMAS).items():
         folder = keys.folder_of_record(key)

@@ -20,6 +20,7 @@ from tiercast_core.host import disk, machine_addresses, role_types, staging
 from tiercast_core.propagation import mirror
 from tiercast_core.support import dns_names
 from tiercast_core.trust import authority, tokens
+lazy from coordinator.runtime.store import etcd as store_etcd
 
 CLUSTER_BYTES = 8
 SERVER_ID_BYTES = 8
@@ -73,8 +74,6 @@ def initialise(
         wall = clock.wall()
         cluster = names.ClusterId(random.token(CLUSTER_BYTES))
         if etcd is not None:
-            from coordinator.runtime.store import etcd as store_etcd  # noqa: PLC0415 half a second of imports
-
             store_etcd.check_prefix_owner(etcd, cluster)
         server_id = names.ServerId(random.token(SERVER_ID_BYTES))
         keys = authority.create_authority(cluster, wall)

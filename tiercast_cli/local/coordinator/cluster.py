@@ -9,6 +9,9 @@ import click
 from tiercast import errors
 from tiercast.common import settings
 from tiercast_core.host import ready_probe
+lazy from coordinator.runtime.cluster import member_list
+lazy from tiercast.connection import contexts
+lazy from tiercast_cli.local.coordinator import empty_member
 
 JOIN_TIMEOUT = "20s"  # then the member asks for a new token
 _DIR = click.option(
@@ -50,10 +53,6 @@ def form(members: str, secret_file: str, name: str | None, cluster_address: str,
     Run the command on each member before every `tiercast server run`. It creates a cluster only if the directories of
     all members are empty.
     """
-    from coordinator.runtime.cluster import member_list  # noqa: PLC0415 heavy, and `ready` runs often
-    from tiercast.connection import contexts  # noqa: PLC0415 as above
-    from tiercast_cli.local.coordinator import empty_member  # noqa: PLC0415 as above
-
     if not (members and secret_file):
         raise errors.UsageError(
             "both the list of members and the file with their secret are required",

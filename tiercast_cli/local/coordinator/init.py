@@ -11,14 +11,18 @@ import click
 from tiercast import errors
 from tiercast.common import endpoints, redaction, settings
 from tiercast_cli.console import yes_option
+lazy from coordinator.runtime.store import engine
+lazy from tiercast.common import clock, limits
+lazy from tiercast.connection import api_client, contexts, https, retry
+lazy from tiercast_cli.local.coordinator import bootstrap, init_defaults
+lazy from tiercast_core.document import expansion, model
+lazy from tiercast_core.host import machine_addresses, staging
 
 READY_S = 120.0  # a first start takes a few seconds on an idle machine
 
 
 def _check_writable(path: pathlib.Path) -> None:
     """Raise `UsageError` if the context file cannot be read or replaced."""
-    from tiercast.connection import contexts  # noqa: PLC0415 as below
-
     try:
         contexts.change(path, lambda known: known)
     except OSError as problem:
@@ -107,13 +111,6 @@ def init(  # noqa: PLR0913 one parameter per option
     The command creates the certificate authority, the server's identity, an initial configuration, and a one-time
     secret for the first login.
     """
-    from coordinator.runtime.store import engine  # noqa: PLC0415
-    from tiercast.common import clock, limits  # noqa: PLC0415
-    from tiercast.connection import contexts  # noqa: PLC0415
-    from tiercast_cli.local.coordinator import bootstrap  # noqa: PLC0415
-    from tiercast_core.document import expansion, model  # noqa: PLC0415 heavy, and only this command needs them
-    from tiercast_core.host import staging  # noqa: PLC0415
-
     layout = settings.find_layout(os.environ, directory)
     name, address = _server_name_or_default(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
@@ -145,15 +142,10 @@ def init(  # noqa: PLR0913 one parameter per option
 
 
 def _server_name_or_default(given: str | None) -> str:
-    from tiercast_cli.local.coordinator import init_defaults  # noqa: PLC0415 as above
-
     return init_defaults.name(socket.gethostname()) if given is None else given
 
 
 def _address(given: str | None) -> str:
-    from tiercast_cli.local.coordinator import init_defaults  # noqa: PLC0415
-    from tiercast_core.host import machine_addresses  # noqa: PLC0415 as above
-
     if given is not None:
         return given
     address = init_defaults.address(machine_addresses.ipv4() or machine_addresses.ipv6())
@@ -164,9 +156,6 @@ def _address(given: str | None) -> str:
 
 def _install_and_wait(layout: settings.ServerDirectoryLayout, path: pathlib.Path, context: str) -> None:
     """Run `tiercast server install --now`, and wait until the coordinator responds."""
-    from tiercast.common import clock  # noqa: PLC0415
-    from tiercast.connection import api_client, contexts, https, retry  # noqa: PLC0415 as above
-
     current = click.get_current_context()
     assert current.parent is not None
     assert isinstance(current.parent.command, click.Group)

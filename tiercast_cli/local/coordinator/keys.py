@@ -12,6 +12,8 @@ import click
 from tiercast.common import settings
 from tiercast_cli.console import command_group, passphrase_option, yes_option
 from tiercast_core.host import secret_input
+lazy from tiercast.common import clock
+lazy from tiercast_cli.local.coordinator import key_backup
 
 
 @click.command(name="export-keys")
@@ -29,9 +31,6 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 
     The file is encrypted with a passphrase. The coordinator can keep running during the export.
     """
-    from tiercast.common import clock  # noqa: PLC0415 heavy, and only these commands need it
-    from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415
-
     passphrase = passphrase_option.read(passphrase_file, sys.stdin.buffer, new=True)
     if odd := secret_input.whitespace_warning(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
@@ -55,8 +54,6 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
 
     Keep the old machine switched off, because two servers must not share one identity.
     """
-    from tiercast_cli.local.coordinator import key_backup  # noqa: PLC0415 as above
-
     layout = settings.find_layout(os.environ, directory)
     entered = passphrase_option.read_bytes(passphrase_file, sys.stdin.buffer, new=False)
     backup = key_backup.restore(layout, file.read_bytes(), entered)

@@ -2,17 +2,13 @@
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import click
 
 from tiercast import errors
 from tiercast.common import durations
 from tiercast_cli.console import revision_number
-
-if TYPE_CHECKING:
-    from coordinator.runtime.store import recovery
-
+lazy from coordinator.runtime.store import recovery, recovery_summary
 
 REVISION = click.option(
     "--revision",
@@ -52,8 +48,6 @@ def confirm_recovery(result: recovery.SearchResult, revision: int | None, *, yes
     """Print what the recovery will do, and return the result with the revision that the operator has confirmed.
     Raises `UsageError` if there is no terminal to ask on.
     """
-    from coordinator.runtime.store import recovery_summary  # noqa: PLC0415 heavy, and only these commands need it
-
     result = result if revision is None else result.with_revision(revision)
     while True:
         for line in recovery_summary.summary(result):

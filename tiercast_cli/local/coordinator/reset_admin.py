@@ -13,6 +13,7 @@ from tiercast import errors
 from tiercast.common import decoding, settings
 from tiercast_cli.console import command_group, yes_option
 from tiercast_core.host import secret_input
+lazy from coordinator.runtime.store import control_socket
 
 
 @click.command(name="reset-admin")
@@ -32,8 +33,6 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     account and the one-time secret from `server init`. The audit log records the reset. The active coordinator must
     be running on this machine.
     """
-    from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only this command needs it
-
     layout = settings.find_layout(os.environ, directory)
     password = _read_new_password(name, from_stdin=from_stdin)
     if odd := secret_input.whitespace_warning(password):

@@ -12,6 +12,7 @@ from tiercast.common import settings
 from tiercast_cli.console import passphrase_option
 from tiercast_cli.local.coordinator import recovery_options
 from tiercast_core.support import dns_names
+lazy from tiercast_cli.local.coordinator import archive_restore
 
 
 @click.command()
@@ -58,8 +59,6 @@ def restore(  # noqa: PLR0913 one parameter per option
     The command and the server's first start fail if the system has a working coordinator. Keep the old machine
     switched off, because two servers must not share one identity.
     """
-    from tiercast_cli.local.coordinator import archive_restore  # noqa: PLC0415 heavy, and only this needs it
-
     if address and (problem := dns_names.find_problem(address)):
         raise errors.UsageError(f"--address: {problem}")
     if isolated and dns_names.is_name(address):

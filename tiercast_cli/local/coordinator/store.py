@@ -7,17 +7,22 @@ into a message and an exit code.
 
 import os
 import pathlib
-from typing import TYPE_CHECKING
+import sys
 
 import click
+lazy import anyio
 
 from tiercast import errors
 from tiercast.common import settings
 from tiercast_cli.console import command_group, yes_option
 from tiercast_cli.local.coordinator import cluster, recovery_options
-
-if TYPE_CHECKING:
-    from coordinator.runtime.store import handover, inspect
+lazy from coordinator.runtime import server_state
+lazy from coordinator.runtime.cluster import member_list
+lazy from coordinator.runtime.store import adoption, engine, etcd, handover, inspect, recovery
+lazy from coordinator.runtime.store import rejoin as rejoining
+lazy from coordinator.store import membership
+lazy from tiercast.common import clock, endpoints
+lazy from tiercast_core.host import disk, lock
 
 _DIR = click.option(
     "--dir",
@@ -70,8 +75,6 @@ store.add_command(cluster.ready)
 
 
 def _store(directory: str | None) -> inspect.StoreCommands:
-    from coordinator.runtime.store import etcd  # noqa: PLC0415 heavy, and only these commands need it
-
     return etcd.store_commands_for(settings.ServerDirectoryLayout(settings.read(os.environ, {"dir": directory}).dir))
 
 
@@ -163,9 +166,6 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
     If the store is in etcd, no data is moved, and this server's coordinator can keep running. With etcd, the
     command just gives the listed servers permission to run the coordinator.
     """
-    from coordinator.runtime.store import etcd, handover  # noqa: PLC0415 as above
-    from coordinator.store import membership  # noqa: PLC0415
-
     local_store = _store(directory)
     if isinstance(local_store, etcd.EtcdCommands):
         for line in etcd.set_coordinators(
@@ -201,10 +201,6 @@ def join(file: pathlib.Path, directory: str | None) -> None:
     FILE is the file that `tiercast store members -o` wrote. The command keeps running as a store member until a
     revision places the coordinator (role type mic) on this server.
     """
-    import anyio  # noqa: PLC0415 as above
-
-    from coordinator.runtime.store import handover  # noqa: PLC0415
-
     env = _store_env(directory)
     content = handover.decode(file.read_bytes())
     for line in handover.join(env, content):
@@ -225,13 +221,11 @@ def rejoin(directory: str | None) -> None:
     Use this command if the member's files are damaged or lost. If the whole machine is lost, use `tiercast token
     create --replace` instead.
     """
-    from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
-
     if isinstance(_store(directory), etcd.EtcdCommands):
         raise errors.UsageError(
             "cannot rejoin a store that is in etcd", hint="use etcd's own commands to replace an etcd member"
         )
-    for line in rejoin.rejoin(_store_env(directory)):
+    for line in rejoining.rejoin(_store_env(directory)):
         click.echo(line)
     click.echo(
         f"next: tiercast server run{settings.dir_option(directory)}, unless the server is running; follow the "
@@ -241,9 +235,6 @@ def rejoin(directory: str | None) -> None:
 
 
 def _store_env(directory: str | None) -> handover.StoreEnv:
-    from coordinator.runtime.store import handover  # noqa: PLC0415
-    from tiercast.common import clock  # noqa: PLC0415 as above
-
     return handover.StoreEnv(_store(directory).layout, clock.SystemClock(), clock.SystemRandom())
 
 
@@ -299,13 +290,6 @@ def recover(  # noqa: PLR0913 one parameter per option
     A site that cannot be queried keeps a newer revision until you run `tiercast recovery adopt` or `tiercast recovery
     overwrite`. To include the sites behind NAT in the search, use --listen.
     """
-    import sys  # noqa: PLC0415 as above
-
-    from coordinator.runtime import server_state  # noqa: PLC0415
-    from coordinator.runtime.store import adoption, engine, etcd, recovery  # noqa: PLC0415 as above
-    from tiercast.common import endpoints  # noqa: PLC0415
-    from tiercast_core.host import disk, lock  # noqa: PLC0415
-
     for address in addresses:
         if not endpoints.is_address(address) and not endpoints.is_host(address):
             hint = "give only the server's address, without a port"
@@ -334,8 +318,6 @@ def recover(  # noqa: PLR0913 one parameter per option
 
 
 def _step_after_recovery(layout: settings.ServerDirectoryLayout, directory: str | None) -> str:
-    from coordinator.runtime.cluster import member_list  # noqa: PLC0415 as above
-
     if member_list.load(layout):
         return "start this member's container again; the empty members then log the next step"
     return f"tiercast server run{settings.dir_option(directory)}, or start the server's service or container"

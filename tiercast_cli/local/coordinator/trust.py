@@ -5,16 +5,15 @@ They need no token, because a user who can open the coordinator's control socket
 """
 
 import os
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 import click
 
 from tiercast import errors
 from tiercast.common import settings, wording
 from tiercast_cli.console import command_group, yes_option
-
-if TYPE_CHECKING:
-    from coordinator.servers import rotate_keys as servers_rotate_keys
+lazy from coordinator.runtime.store import control_socket
+lazy from coordinator.servers import rotate_keys as servers_rotate_keys
 
 
 @click.command(name="rotate-ca")
@@ -60,8 +59,6 @@ def rotation(directory: str | None, file: IO[str] | None) -> None:
 
 
 def _request_rotation(directory: str | None, verb: str) -> servers_rotate_keys.RotationProgress:
-    from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only these commands need it
-
     layout = settings.find_layout(os.environ, directory)
     request = control_socket.ControlRequest(verb)  # type: ignore[arg-type]  # one of its literals, named by the command
     answer = control_socket.send_request(layout.socket(control_socket.NAME), request)

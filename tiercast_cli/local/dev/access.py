@@ -12,6 +12,7 @@ from tiercast.connection import api_client, contexts, https, selection
 from tiercast_cli.local.dev import directory, document, system
 from tiercast_core.host import disk
 from tiercast_core.trust import certificates
+lazy from coordinator.runtime.store import control_socket
 
 ACCOUNT = "dev"
 TOKEN, KEY, CERTIFICATE, CA = "token", "key.pem", "cert.pem", "ca.pem"
@@ -107,8 +108,6 @@ def _add_account(prepared: system.System) -> contexts.Context:
 
 def _reset_account(place: directory.Directory, prepared: system.System) -> contexts.Context:
     """Log in without any token, as `server reset-admin` does. Hashing the password takes half a second."""
-    from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and rarely needed
-
     password = secrets.token_urlsafe()
     request = control_socket.ControlRequest("reset-admin", name=ACCOUNT, password=password)
     if control_socket.send_request(place.server.socket(control_socket.NAME), request) is None:

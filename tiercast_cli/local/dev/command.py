@@ -4,6 +4,8 @@ import pathlib
 
 import click
 
+lazy from tiercast_cli.local.dev import lifecycle
+
 
 @click.command(context_settings={"allow_interspersed_args": False})
 @click.option(
@@ -33,6 +35,4 @@ def dev(
     With COMMAND, as in `tiercast dev -- pytest`, it runs that command with the variables, stops the server, and exits
     with the command's exit code.
     """
-    from tiercast_cli.local.dev import lifecycle  # noqa: PLC0415 the help does not need it
-
     return lifecycle.run(directory, command, is_discoverable=not no_discovery, plain_port=etcd_plain_port)

@@ -15,6 +15,7 @@ from tiercast import errors
 from tiercast.common import redaction
 from tiercast.connection import contexts, dev_servers, selection
 from tiercast_cli.local.dev import agent, directory, processes
+lazy from tiercast_cli.local.dev import access, system
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127  # as in a shell
 _FOREIGN = ("ETCDCTL_", "TIERCAST_SOCKET")
@@ -52,8 +53,6 @@ class _Run:
         cleanup.callback(lambda: self._agent.stop(is_orphaned=self._signal == processes.Notice.ORPHANED))
 
     def serve(self, command: Sequence[str], plain_port: int | None, *, is_discoverable: bool) -> int:
-        from tiercast_cli.local.dev import access, system  # noqa: PLC0415 loaded while the agent loads its own code
-
         prepared = system.prepare(self._place.server, self._cleanup, plain_port)
         if prepared.has_moved:
             click.echo("the server has other ports than at its last start, so export the new variables", err=True)

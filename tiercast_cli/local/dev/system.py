@@ -14,6 +14,7 @@ from tiercast_cli.local.coordinator import bootstrap
 from tiercast_cli.local.dev import document
 from tiercast_core.document import model
 from tiercast_core.host import lock
+lazy from coordinator.runtime.store import adoption, handover, recovery
 
 ETCD_MODULES = ("aetcd", "grpc")
 """The modules of the extra `etcd-api`."""
@@ -72,8 +73,6 @@ def _move(layout: settings.ServerDirectoryLayout, ports: document.Ports) -> None
     """Issue a revision with other ports. A coordinator whose port is taken cannot start and accept a change, so the
     revision is issued offline, as in a restore at another address.
     """
-    from coordinator.runtime.store import adoption, handover, recovery  # noqa: PLC0415 heavy, and rarely needed
-
     env = handover.StoreEnv(layout, clock.SystemClock(), clock.SystemRandom())
     found = recovery.find_newest_config(env, None, supersede=True)
     if found.reason and layout.store.exists():
