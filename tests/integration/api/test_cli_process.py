@@ -74,10 +74,12 @@ async def test_a_short_command_imports_only_what_it_needs(tmp_path, words, neede
     assert 0 < len(own) <= own_modules, sorted(own)
 
 
-def test_kv_apply_does_not_import_the_compiler_of_documents():
-    entry = "from tiercast_cli.keys.settings import kv_apply"
-    done = subprocess.run([sys.executable, "-vc", entry], capture_output=True, text=True, check=True)
-    imported = set(re.findall(r"^import 'tiercast_core\.(.+)' #", done.stderr, re.MULTILINE))
+async def test_kv_apply_does_not_import_the_compiler_of_documents(tmp_path):
+    entry = "from tiercast_cli.start import main; main()"
+    command = [sys.executable, "-vc", entry, "kv", "apply", "-", "shop/", "--dry-run"]
+    async with system(tmp_path) as running:
+        done = await anyio.run_process(command, input=b"port: 1", env=running.environment)
+    imported = set(re.findall(r"^import 'tiercast_core\.(.+)' #", done.stderr.decode(), re.MULTILINE))
     assert "formats.merge" in imported
     assert imported.isdisjoint({"document.compiler", "document.validation", "document.expansion"})
 
