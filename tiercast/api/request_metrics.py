@@ -1,0 +1,24 @@
+"""Defines what a program reports about its own requests, if Tiercast reads its Prometheus metrics."""
+
+from typing import Annotated
+
+import msgspec
+
+from tiercast.common import limits
+
+IDLE, LIGHT, BUSY = "idle", "light", "busy"
+
+_Text = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
+
+
+class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What the metrics have shown since the program has taken its present values."""
+
+    traffic: _Text = ""
+    """`busy` with at least one request a second, `light` with fewer, `idle` with none, or empty if it is not known."""
+    unknown: _Text = ""
+    """Why the metrics say nothing, or not everything, about the latest values."""
+    is_suspect: bool = False
+    """Whether a run with the latest values was worse, and the program is comparing the old and the new values."""
+    is_worse: bool = False
+    """Whether that comparison is why the program rejects the latest values."""
